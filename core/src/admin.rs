@@ -8,7 +8,7 @@ use crate::client::{Client, ClientInfo};
 use crate::delayed::{DelayedOp, DelayedOutcome, ServedSchedules};
 use crate::ids::{InboxSeq, NodeId, RangeIdx, ShardId, Slot, TenantIdx};
 use crate::overflow::Bounds;
-use crate::ports::{InboxMessage, PortError, RetainedMessage, SubOptions};
+use crate::ports::{ConnectionId, FutureWill, InboxMessage, PortError, RetainedMessage, SubOptions};
 use crate::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport, QueueSelector};
 use crate::ranges::Placement;
 use crate::tenant::{TenantCtx, TenantName};
@@ -137,6 +137,10 @@ pub struct SessionReport {
     pub is_connected: bool,
     /// The topic of its will, if it has no connection.
     pub waiting_will: Option<Box<str>>,
+    /// Its will, also if it has a connection.
+    pub will: Option<FutureWill>,
+    /// Its connection, if a presence event must report the end of it.
+    pub reported: Option<ConnectionId>,
     /// When it ends. `None` while connected, or if it never does.
     pub expires_at: Option<Instant>,
     /// Messages in its queue, including those in flight.

@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::ids::RangeIdx;
 use crate::message::Message;
+use crate::ports::StoredPublish;
 use crate::ranges::Placement;
 use crate::tenant::TenantName;
 use crate::time::Instant;
@@ -156,10 +157,27 @@ pub struct DelayedMessage {
     pub client: Client,
     /// The date of its publish.
     pub received_at: Instant,
-    /// Its Message Expiry Interval, which begins when it is sent.
+    /// Its Message Expiry Interval, which begins when it is due.
     pub lifetime: Option<Duration>,
     /// It has `TOPIC` as its topic, and no expiry.
     pub message: Arc<Message>,
+}
+
+/// A message that is due. Its range keeps it until it is published or dropped.
+#[derive(Clone, Debug)]
+pub struct DueMessage {
+    /// The message.
+    pub delayed: DelayedMessage,
+    /// The end of its lifetime.
+    pub expiry_at: Option<Instant>,
+    /// Names it in its range.
+    pub stored: StoredPublish,
+}
+
+/// Selects waiting messages.
+pub trait DelayedSelection: Send + Sync + fmt::Debug {
+    /// Whether the message is selected.
+    fn has(&self, waiting: &WaitingMessage) -> bool;
 }
 
 /// A waiting message as operators and backups see it.
@@ -184,6 +202,8 @@ pub struct DelayedScan {
     pub limit: usize,
     /// A topic filter. Without one, topics that begin with `$` are included.
     pub filter: Option<Box<str>>,
+    /// A further condition.
+    pub selection: Option<Arc<dyn DelayedSelection>>,
 }
 
 /// An operator's command about the waiting messages that a tenant has in one range. A message that is being sent does
@@ -192,6 +212,8 @@ pub struct DelayedScan {
 pub enum DelayedOp {
     /// Report messages.
     List(DelayedScan),
+    /// Report messages, and also those that are being sent. Their receivers may not have them yet.
+    Export(DelayedScan),
     /// Delete messages, and report them when that is durable.
     Cancel(DelayedScan),
     /// Add the messages of a backup, in order. Those that wait already are skipped.
@@ -216,7 +238,7 @@ pub struct ServedSchedules {
     pub placement: Placement,
     /// Whether `$delayed/` can delay messages on this node, if the tenant's setting allows that.
     pub can_delay: bool,
-    /// The ranges that are served here, each with the number of waiting messages.
+    /// The ranges that are served here, each with the number of messages that wait or are being sent.
     pub served: Vec<(RangeIdx, u64)>,
     /// The next tenant by name that has some in these ranges.
     pub next_tenant: Option<TenantName>,

@@ -4,12 +4,19 @@ use crate::admin::Reply;
 use crate::ids::{InboxSeq, Slot, TenantIdx};
 use crate::queue::{PartitionId, PartitionOutcome};
 use crate::tenant::TenantName;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
+
+/// Why a worker must not subscribe with QoS 0, and the remedy.
+pub const NEEDS_QOS_1: &str = "a worker needs QoS 1, because with QoS 0 it would empty the queue: subscribe with QoS \
+                               1, or look at the jobs with `bifroctl queue messages NAME`";
+
+/// Why a tenant cannot have workers, and the remedy.
+pub const NEEDS_MAXIMUM_QOS_1: &str = "a worker needs QoS 1, but the tenant's maximum_qos is 0: raise it";
 
 /// How a queue treats its jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +31,8 @@ pub struct JobTerms {
     pub window: u16,
     /// A worker that is slow with a suspect gets only as many jobs as it handles in a short time.
     pub is_paced: bool,
+    /// A job waits for the earlier ones with its key.
+    pub keeps_order: bool,
 }
 
 /// Who reads a queue.
@@ -42,12 +51,19 @@ pub struct JobCatalog {
     pub queues: BTreeMap<String, BTreeMap<String, Consumer>>,
     /// Changes the ids that workers see in a copy of a cluster. Otherwise 0.
     pub copy_mark: u64,
+    /// Partitions, with their tenants, that are not read until the earlier partitions of their queue are empty.
+    pub waiting: BTreeSet<(String, PartitionId)>,
 }
 
 impl JobCatalog {
     /// `None` if there is no such queue.
     pub fn consumer(&self, tenant: &str, queue: &str) -> Option<&Consumer> {
         self.queues.get(tenant)?.get(queue)
+    }
+
+    /// Whether a partition is among the [waiting](Self::waiting) ones.
+    pub fn is_waiting(&self, tenant: &str, partition: &PartitionId) -> bool {
+        self.waiting.contains(&(tenant.into(), partition.clone()))
     }
 
     /// `None` unless workers read the queue.
@@ -66,8 +82,6 @@ pub struct Offer {
     pub queue: Arc<str>,
     /// The jobs that it takes at once. 0 if it takes no more.
     pub window: u16,
-    /// Its subscription has QoS 1 or 2.
-    pub acknowledges: bool,
 }
 
 /// Jobs that a connection is to send now.
@@ -97,7 +111,7 @@ pub enum Departure {
 /// How a delivery has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The worker has acknowledged the job. With QoS 0: the job was sent.
+    /// The worker has acknowledged the job.
     Done,
     /// The job had expired, and was not sent.
     Expired,
@@ -157,8 +171,6 @@ pub struct JobReport {
     pub queue: Arc<str>,
     /// The number of its workers.
     pub workers: usize,
-    /// One of them has subscribed with QoS 0.
-    pub has_qos_0: bool,
     /// The partitions that have trouble.
     pub troubles: Vec<(PartitionId, Trouble)>,
 }

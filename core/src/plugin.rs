@@ -113,10 +113,9 @@ pub trait Authorizer: Send + Sync + core::fmt::Debug {
     /// Gives a client that has just logged in those attributes that its rules need.
     fn attach(&self, _client: &mut ClientInfo, _attributes: &[Arc<dyn Attributes>]) {}
 
-    /// Why the login of `client` no longer holds, if this node knows that for certain. A revocation closes open
-    /// connections, so this is asked only for what outlives them: to publish a will, or to stay subscribed as an
-    /// absent member of a shared group.
-    fn revocation(&self, _client: &ClientInfo, _action: Action) -> Option<&'static str> {
+    /// Why something that `client` has left behind no longer holds, if this node knows that for certain. A revocation
+    /// closes open connections, so this is asked only for what outlives them.
+    fn revocation(&self, _client: &ClientInfo, _remnant: Remnant) -> Option<&'static str> {
         None
     }
 
@@ -124,6 +123,17 @@ pub trait Authorizer: Send + Sync + core::fmt::Debug {
     fn is_current(&self, _age: Duration) -> bool {
         true
     }
+}
+
+/// What outlives a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remnant {
+    /// It ends with the credentials of its login.
+    Will,
+    /// The place of an absent client in a shared group. Likewise.
+    GroupMember,
+    /// It belongs to the user, so it outlasts a new password or certificate.
+    DelayedMessage,
 }
 
 /// Verified facts about a client, such as the claims of its token.

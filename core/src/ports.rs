@@ -19,7 +19,7 @@ pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
 
 use crate::absence::Missed;
 use crate::client::Client;
-use crate::delayed::DelayedMessage;
+use crate::delayed::DueMessage;
 use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::plugin::Authorizer;
@@ -338,7 +338,7 @@ pub enum Completion {
         stored: Option<StoredPublish>,
     },
     /// A delayed message is due. Its range keeps it until `finish_internal`, and its place until `vacate_internal`.
-    DelayedDue(Box<(DelayedMessage, StoredPublish)>),
+    DelayedDue(Box<DueMessage>),
     /// A connection has ended without detaching, and a queue wants presence events.
     OwnerLost {
         /// Its client.

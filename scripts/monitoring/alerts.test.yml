@@ -300,6 +300,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'bifro_queue_awaits_resume{job="bifro", queue="good"}', values: 1x10 0x20}
+      - {series: 'bifro_queue_awaits_resume{job="bifro", queue="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroConnectorAwaitsResume", queue="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'bifro_queue_lag_seconds{job="bifro", queue="good"}', values: 290x30}
       - {series: 'bifro_queue_lag_seconds{job="bifro", queue="bad"}', values: 0+60x30}
     promql_expr_test:

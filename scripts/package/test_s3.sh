@@ -8,6 +8,7 @@ source scripts/package/tools.sh
 
 if [ "${1:-}" != --confined ]; then
     need ip iproute2
+    need jq jq
     [ -x "$TOOLS/s3/bin/weed" ] ||
         micromamba create --quiet --yes --prefix "$TOOLS/s3" --channel conda-forge seaweedfs rclone >&2
     exec unshare --map-root-user --net --pid --fork --kill-child --mount-proc scripts/package/test_s3.sh --confined
@@ -38,27 +39,34 @@ start_empty_node() {
     eventually bifroctl pub -t ready -m ""
 }
 
-backups() { rclone lsf s3:backups --exclude '*.part'; }
+backups() { rclone lsf s3:backups --recursive --files-only --exclude '*.part'; }
 
 mkdir s3
 weed server -dir=s3 -ip=127.0.0.1 -master.volumeSizeLimitMB=64 -s3 >s3.log 2>&1 &
 eventually rclone mkdir s3:backups
 start_empty_node
 bifroctl pub -t kept -m "in S3" -q 1 --retain
-rclone touch --timestamp 2020-01-01T00:00:00 s3:backups/old.jsonl
+cluster=$(bifroctl backup - | bifroctl verify - --json | jq -er .cluster)
+rclone touch --timestamp 2020-01-01T00:00:00 "s3:backups/$cluster/old.jsonl"
 
 echo "a backup that is cut short gets no name, and removes no old one"
 cut=${recipe/backup - |/backup - | head -c -10 |}
 ! bash -c "$cut" 2>cut.log || fail "the recipe has passed with a cut backup"
-[ "$(backups)" = old.jsonl ] || fail "after a cut backup, there are: $(backups)"
+[ "$(backups)" = "$cluster/old.jsonl" ] || fail "after a cut backup, there are: $(backups)"
 
 echo "a good one replaces the old one"
 bash -c "$recipe"
-[[ $(backups) =~ ^bifro-[0-9TZ]+\.jsonl$ ]] || fail "after a good backup, there are: $(backups)"
+[[ $(backups) =~ ^$cluster/bifro-[0-9TZ]+\.jsonl$ ]] || fail "after a good backup, there are: $(backups)"
 
-echo "an empty node gets the data"
+echo "the backup of an empty node removes none of another cluster"
+good=$(backups)
+rclone touch --timestamp 2020-01-01T00:00:00 "s3:backups/$good"
 kill $node && wait $node
 start_empty_node
-rclone cat "s3:backups/$(backups)" | bifroctl restore -
+bash -c "$recipe"
+[ "$(backups | wc -l)" = 2 ] || fail "after the backup of an empty node, there are: $(backups)"
+
+echo "an empty node gets the data"
+rclone cat "s3:backups/$good" | bifroctl restore -
 [[ $(bifroctl retained get kept) = *"in S3"* ]] || fail "the retained message is missing"
 echo ok

@@ -157,10 +157,20 @@ impl Authority {
     /// # Panics
     /// If it cannot be made.
     pub fn revoke(&self, revoked: &[&Identity]) -> String {
-        let revoked_certs = revoked.iter().map(|identity| RevokedCertParams {
+        self.revoke_and_supersede(revoked, &[])
+    }
+
+    /// As [`Self::revoke`], with further certificates whose reason is that they were renewed.
+    ///
+    /// # Panics
+    /// If the list cannot be signed.
+    pub fn revoke_and_supersede(&self, revoked: &[&Identity], renewed: &[&Identity]) -> String {
+        let renewed = renewed.iter().map(|identity| (identity, Some(rcgen::RevocationReason::Superseded)));
+        let all = revoked.iter().map(|identity| (identity, None)).chain(renewed);
+        let revoked_certs = all.map(|(identity, reason_code)| RevokedCertParams {
             serial_number: SerialNumber::from(identity.serial),
             revocation_time: rcgen::date_time_ymd(2000, 1, 1),
-            reason_code: None,
+            reason_code,
             invalidity_date: None,
         });
         let list = CertificateRevocationListParams {

@@ -44,10 +44,13 @@ pub struct Changed {
     pub count: usize,
     /// Nodes that it has not reached.
     pub unanswered: Vec<Unanswered>,
+    /// What else the change has done, for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notice: Option<String>,
 }
 
 impl Changed {
     pub const fn of(count: usize, unanswered: Vec<Unanswered>) -> Self {
-        Self { count, unanswered }
+        Self { count, unanswered, notice: None }
     }
 }

@@ -21,9 +21,14 @@ endpoints! {
     ///
     /// The newest such time is the metric `bifro_api_backup_timestamp_seconds` of every node.
     RecordBackup: POST "/backup/verified", ClusterAdmin, Body<VerifiedBackup> => Changed;
+    /// Begin a restore: pause the connectors of a tenant, or of all.
+    ///
+    /// Each page also pauses the connectors that it concerns. `POST /connectors/resume` resumes them.
+    BeginRestore: POST "/restore/begin", ClusterAdmin, Body<RestoreScope> => Changed;
     /// Restore a page of a backup. What it has replaces what has the same name.
     ///
-    /// Send the pages in order. After status 503, send the same page again. After status 412, the cluster lacks a
+    /// Send the pages in order, but those with `delayed` or `connection` entries after all others, except for the last
+    /// page, which has the keys. After status 503, send the same page again. After status 412, the cluster lacks a
     /// large payload that the page only names: send the page with its payloads.
     Restore: POST "/restore", ClusterAdmin, Body<RestoredPage> => Changed;
 }
@@ -32,6 +37,18 @@ endpoints! {
 pub const FORMAT: u32 = 1;
 /// The format of a page that has a [`Queued::blob`].
 pub const BLOBS_FORMAT: u32 = 2;
+/// The format of the other pages once an upgrade to 0.6 is finished. Some entries come early, and are restored
+/// [late](BackupEntry::is_late).
+pub const LATE_FORMAT: u32 = 3;
+
+/// What a restore fills.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RestoreScope {
+    /// Default: all tenants.
+    pub tenant: Option<String>,
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
@@ -73,10 +90,12 @@ pub struct SavedBlob {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct BackupPage {
+    /// Tells the backups of this cluster from those of others. It changes if the cluster begins again with empty disks.
+    pub cluster: String,
     /// The format of the entries.
     pub format: u32,
-    /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained`, `queue`, `delayed`
-    /// or `record`.
+    /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained`, `queue`, `delayed`,
+    /// `connection` or `record`.
     #[cfg_attr(test, schema(value_type = Vec<serde_json::Value>))]
     pub entries: Vec<BackupEntry>,
     /// None on the last page.
@@ -88,7 +107,7 @@ pub struct BackupPage {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RestoredPage {
-    #[cfg_attr(test, schema(minimum = 1, maximum = 2))]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 3))]
     pub format: u32,
     #[cfg_attr(test, schema(value_type = Vec<serde_json::Value>))]
     pub entries: Vec<BackupEntry>,
@@ -133,6 +152,7 @@ pub enum BackupEntry {
     },
     Queue(QueuedEntries),
     Delayed(Box<SavedDelayed>),
+    Connection(Box<SavedConnection>),
     /// A setting of a tenant or a plan, a queue or a connector, a user, a list of rules, a figure of usage, a ban or a
     /// key.
     Record {
@@ -148,6 +168,15 @@ impl BackupEntry {
         if let Self::Messages { messages, .. } = self { messages } else { &[] }
     }
 
+    /// Whether it is restored after the others. It may be published at once, and so needs its receivers and its rights.
+    /// Or it is a key, which may lock out whoever restores.
+    pub fn is_late(&self) -> bool {
+        match self {
+            Self::Record { key, .. } => key.starts_with(KEY_RECORDS),
+            entry => matches!(entry, Self::Delayed(_) | Self::Connection(_)),
+        }
+    }
+
     /// The tenant of a session or a message.
     pub fn tenant(&self) -> Option<&str> {
         match self {
@@ -157,6 +186,7 @@ impl BackupEntry {
             }
             Self::Queue(queued) => Some(&queued.tenant),
             Self::Delayed(saved) => Some(&saved.publisher.tenant),
+            Self::Connection(saved) => Some(&saved.client.tenant),
             Self::Record { .. } => None,
         }
     }
@@ -186,6 +216,18 @@ pub struct SavedDelayed {
     pub publisher: Identity,
     /// It has its whole payload, even if that has a name.
     pub queued: Queued,
+}
+
+/// A connection whose end is not published yet. A restore publishes it, as after the loss of a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedConnection {
+    pub client: Identity,
+    /// Its process, its shard, and the index and generation of its slot. Only if it needs a presence event.
+    pub id: Option<(u64, u16, u32, u32)>,
+    pub will: Option<ShownMessage>,
+    /// For how long the will may be delivered once it is published.
+    pub will_expiry_s: Option<u32>,
 }
 
 /// A client, as it was authenticated.

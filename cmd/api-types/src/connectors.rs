@@ -16,10 +16,25 @@ endpoints! {
     ///
     /// A secret that is sent as it was shown, as `********`, keeps its value.
     SetConnector: PUT "/connector", ClusterAdmin, Body<ConnectorConfig> => Changed;
+    /// Resume the connectors that are paused by a restore, or because the cluster is a copy.
+    ///
+    /// This does not change the key `paused`. Setting a connector never resumes it.
+    ResumeConnectors: POST "/connectors/resume", ClusterAdmin, Body<Resumption> => Changed;
     /// Delete a connector with its queue. One that has messages or dead letters needs `force`.
     DeleteConnector: DELETE "/connector", ClusterAdmin, Query<QueueDeletion> => Changed;
     /// Try the target of a connector, and show a message as it would be written. No message is sent.
     TestConnector: POST "/connector/test", ClusterAdmin, Body<ConnectorTrial> => TrialResult;
+}
+
+/// Which connectors to resume.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Resumption {
+    /// Default: `default` with a name, and all tenants without one.
+    pub tenant: Option<String>,
+    /// Default: all connectors.
+    pub name: Option<String>,
 }
 
 /// What a connector talks to.
@@ -268,6 +283,7 @@ impl ConnectorConfig {
             max_deliveries: None,
             retry_delay_ms: None,
             jobs_per_worker: None,
+            keep_order: None,
         }
     }
 }
@@ -279,6 +295,10 @@ pub struct Connector {
     /// Secrets are shown as `********`.
     pub config: ConnectorConfig,
     pub queue: Queue,
+    /// It is paused by a restore, or because the cluster is a copy.
+    #[serde(default)]
+    #[cfg_attr(test, schema(required))]
+    pub awaits_resume: bool,
 }
 
 /// What to try: an existing connector, or a configuration that is not saved.

@@ -1,16 +1,16 @@
 //! Delayed messages: those that were published to `$delayed/N/TOPIC`, and are not due yet.
 
 use crate::messages::ShownMessage;
-use crate::request::{Paged, Query};
-use crate::retained::{DeleteQuery, Deleted, FilterQuery};
+use crate::request::{Paged, Query, flag};
+use crate::retained::Deleted;
 use crate::{Changed, Page, Timestamp};
 use serde::{Deserialize, Serialize};
 
 endpoints! {
     /// List the delayed messages of a tenant, the next one first.
-    ListDelayed: GET "/delayed", Viewer, Paged<FilterQuery> => Page<Delayed>;
-    /// Cancel the delayed messages that a filter matches. By default this only counts them.
-    CancelMatching: DELETE "/delayed", Operator, Query<DeleteQuery> => Deleted;
+    ListDelayed: GET "/delayed", Viewer, Paged<DelayedQuery> => Page<Delayed>;
+    /// Cancel the delayed messages of a topic filter or a user. By default this only counts them.
+    CancelMatching: DELETE "/delayed", Operator, Query<CancelQuery> => Deleted;
     /// Cancel one delayed message.
     ///
     /// After status 200 it never arrives. Status 404 means that it does not wait, for example because it was sent.
@@ -43,4 +43,35 @@ pub struct IdQuery {
     pub tenant: Option<String>,
     /// `id` from the list.
     pub id: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct DelayedQuery {
+    /// The tenant. Default: the key's, or `default`.
+    pub tenant: Option<String>,
+    /// A topic filter; in a URL, write `+` as `%2B` and `#` as `%23`. Default: all, also topics that begin with `$`.
+    pub filter: Option<String>,
+    /// Only the messages that this user has published.
+    pub user: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct CancelQuery {
+    /// The tenant. Default: the key's, or `default`.
+    pub tenant: Option<String>,
+    /// A topic filter. Give it, `user`, or both.
+    #[cfg_attr(test, param(min_length = 1, max_length = 65535))]
+    pub filter: Option<String>,
+    /// Only the messages that this user has published.
+    pub user: Option<String>,
+    /// Nothing is cancelled unless this is false.
+    #[cfg_attr(test, param(default = true))]
+    #[serde(default, deserialize_with = "flag")]
+    pub dry_run: Option<bool>,
+    /// `next_cursor` of the answer before.
+    pub cursor: Option<String>,
 }

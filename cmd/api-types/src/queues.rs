@@ -80,6 +80,9 @@ pub struct QueueConfig {
     /// The most jobs that a worker has at once. Default: 64, or fewer if they prove too many.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs_per_worker: Option<u16>,
+    /// With `false`, jobs with the same key run at the same time, and may overtake each other. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_order: Option<bool>,
 }
 
 /// Where a queue is declared.

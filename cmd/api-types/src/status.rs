@@ -143,7 +143,7 @@ pub struct TroubledQueue {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum QueueTrouble {
-    /// Somebody must repair its target.
+    /// Somebody must repair its target, or resume it after a restore.
     Held,
     /// A partition has 90 % of its bound.
     NearlyFull,

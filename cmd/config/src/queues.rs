@@ -98,7 +98,8 @@ fn job_terms(config: &mut QueueConfig) -> Result<JobTerms, KeyError> {
     }
     let retry_delay = Duration::from_millis(config.retry_delay_ms.unwrap_or(1_000).into());
     let ack_timeout = Duration::from_secs(ack_timeout_s.into());
-    Ok(JobTerms { ack_timeout, deliveries_max, retry_delay, window, is_paced: config.jobs_per_worker.is_none() })
+    let (is_paced, keeps_order) = (config.jobs_per_worker.is_none(), config.keep_order.unwrap_or(true));
+    Ok(JobTerms { ack_timeout, deliveries_max, retry_delay, window, is_paced, keeps_order })
 }
 
 impl Definition {

@@ -12,6 +12,7 @@ use bifro_cluster::{CALL_BYTES_MAX, CallHandler};
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
 use bifro_core::timing::api::{CALL_TIMEOUT, LONG_CALL_TIMEOUT};
+use bifro_core::version::FeatureLevel;
 use bifro_swim::{Announcement, Status};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
@@ -110,6 +111,14 @@ impl Peers {
     pub(super) fn is_alone(&self) -> bool {
         let Some(view) = self.local.state.cluster.view() else { return true };
         view.unseen.is_empty() && view.members.iter().all(|member| member.status == Status::Removed)
+    }
+
+    /// The level that all members have, including those that are down.
+    pub(super) fn level(&self) -> FeatureLevel {
+        let state = &self.local.state;
+        let own =
+            state.storage.get().map_or(FeatureLevel::NEWEST, |cells| cells.format().level().max(FeatureLevel::V0_6));
+        state.cluster.view().map_or(own, |view| view.levels().lowest())
     }
 
     /// Whether this is a node of the cluster, in any state.

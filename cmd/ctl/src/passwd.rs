@@ -109,7 +109,9 @@ fn add(
     let existed = edit.set(&login, &credential);
     edit.commit()?;
     let done = if existed { "changed" } else { "added" };
-    writeln!(console.notes, "{}: {done} {login:?}; reload the broker to use it", account.file.display())
+    let delayed =
+        if existed { ". Its delayed messages stay: `bifroctl delayed cancel --user` cancels them" } else { "" };
+    writeln!(console.notes, "{}: {done} {login:?}; reload the broker to use it{delayed}", account.file.display())
         .map_err(CtlError::output)
 }
 

@@ -46,8 +46,8 @@ pub(crate) struct SubscribeArgs {
 enum Received {
     /// SUBACK that grants all filters.
     Granted,
-    /// SUBACK, with the index and reason code of the first refused filter.
-    Refused(usize, Reason),
+    /// SUBACK, with the index and reason code of the first refused filter, and the broker's explanation.
+    Refused(usize, Reason, Option<String>),
     /// PUBLISH, PUBREL or PINGRESP, with the acknowledgement to send.
     Handled(Option<Packet<'static>>),
     /// A packet that is not valid in this state.
@@ -131,8 +131,8 @@ impl Subscriber<'_> {
         console: &mut Console<'_>,
     ) -> Result<(), CtlError> {
         match received {
-            Received::Refused(index, reason) => {
-                Err(connection.refused(format!("the subscription to {}", self.args.topic[index]), reason, None))
+            Received::Refused(index, reason, detail) => {
+                Err(connection.refused(format!("the subscription to {}", self.args.topic[index]), reason, detail))
             }
             Received::Granted => {
                 self.subscribed = true;
@@ -165,7 +165,8 @@ impl Subscriber<'_> {
             return Received::Unexpected; // [MQTT-3.8.4-5] [MQTT5-3.8.4-6]
         }
         let refused = ack.codes.iter().map(|code| Reason(*code)).enumerate().find(|(_, reason)| reason.is_error());
-        refused.map_or(Received::Granted, |(index, reason)| Received::Refused(index, reason))
+        let detail = ack.properties.reason_string().map(str::to_owned);
+        refused.map_or(Received::Granted, |(index, reason)| Received::Refused(index, reason, detail))
     }
 
     /// Prints a message, unless it is a duplicate. Returns its acknowledgement.

@@ -23,6 +23,9 @@ use std::time::Duration;
 
 /// Bytes of a payload that lists and streams show.
 pub const PREVIEW_BYTES: usize = 4_096;
+
+/// The client id of what the API publishes.
+pub const API_CLIENT_ID: &str = "$api";
 /// Bytes of a payload that is decoded to be shown. A shard does that for a stream.
 const DECODED_BYTES_MAX: usize = 64 << 10;
 /// Bytes of all properties together: the room that a packet has for them.
@@ -131,7 +134,7 @@ pub fn publisher(tenant: &str, user: &str, topic: &str) -> Client {
     Arc::new(ClientInfo {
         tenant: tenant.into(),
         user: user.into(),
-        client_id: "$api".into(),
+        client_id: API_CLIENT_ID.into(),
         version: Version::V5,
         transport: Transport::Tcp,
         peer: None,

@@ -14,7 +14,7 @@ const LISTED_MAX: usize = 1_000;
 
 type Column = (&'static str, &'static str, fn(&PartitionStatus) -> f64);
 
-const GAUGES: [Column; 9] = [
+const GAUGES: [Column; 10] = [
     ("messages", "Messages in the backlog of a queue's partition", |it| it.shown.messages as f64),
     ("bytes", "Bytes of these messages", |it| it.shown.bytes as f64),
     ("limit_bytes", "The partition's part of max_mib", |it| it.shown.bytes_max as f64),
@@ -23,6 +23,7 @@ const GAUGES: [Column; 9] = [
     ("kept_messages", "Delivered messages that are kept for a replay", |it| it.shown.kept as f64),
     ("kept_bytes", "Bytes of the kept messages", |it| it.shown.kept_bytes as f64),
     ("held", "1 while an error that needs a repair stops delivery", |it| (it.shown.state == QueueState::Held).into()),
+    ("awaits_resume", "1 while a connector is paused by a restore or in a copy", |it| it.awaits_resume.into()),
     ("retrying", "1 while a passing error stops delivery", |it| (it.shown.state == QueueState::Retrying).into()),
 ];
 

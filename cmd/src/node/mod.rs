@@ -154,7 +154,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let cluster_tls = member.as_ref().and_then(|member| member.certificates.clone());
     certificates::watch(cluster_tls.clone(), &settings, &state.certificates, &admin);
     let auth = auth_plane(&loaded, shards, &control)?.attached(control.accounts().clone(), tenants.clone());
-    control.revocations().set_file_lines(auth.file_lines());
+    control.revocations().set_file_lines(&auth);
     control.revocations().set_authorities(&settings);
     let sockets = listeners::open_all(&loaded.config.listener, shards)?;
     let listeners = listeners::addresses(&loaded.config.listener, &sockets);

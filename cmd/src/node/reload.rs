@@ -135,7 +135,7 @@ impl Reloader {
         revoked: RevokedUsers,
         logging: &Logging,
     ) -> Arc<Reload> {
-        self.control.revocations().set_file_lines(self.auth.file_lines());
+        self.control.revocations().set_file_lines(&self.auth);
         let updating = self.policies.set_file(loaded);
         let tenants = self.tenants.reload(self.policies.clone());
         logging.events().explain_with(listeners::reasons(loaded, acl.clone()).with(self.policies.clone()));

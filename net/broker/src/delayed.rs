@@ -5,15 +5,15 @@ use super::completion::Awaited;
 use super::publish::{Event, Principal};
 use bifro_core::blob::BlobBytes;
 use bifro_core::client::Client;
-use bifro_core::delayed::{Delay, DelayError, DelayedMessage};
+use bifro_core::delayed::{Delay, DelayError, DelayedMessage, DueMessage};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::TenantIdx;
 use bifro_core::message::{MessageView, QoS};
-use bifro_core::ports::{InternalState, StoredPublish};
+use bifro_core::plugin::Remnant;
+use bifro_core::ports::InternalState;
 use bifro_services::DelayEnvelope;
 
-/// A delayed message that its range keeps until it is published.
-pub(super) type Due = Box<(DelayedMessage, StoredPublish)>;
+pub(super) type Due = Box<DueMessage>;
 
 impl Broker {
     /// Tells the sessions whether `$delayed/` delays, and by which clock.
@@ -45,9 +45,12 @@ impl Broker {
 
     /// Publishes a message that is due, or drops it.
     pub(super) fn decide_delayed(&mut self, due: Due) {
-        let (DelayedMessage { client, message, .. }, stored) = &*due;
-        match self.right_to_publish(client, message, false) {
+        let DueMessage { delayed: DelayedMessage { client, message, .. }, expiry_at, stored } = &*due;
+        match self.right_to_publish(client, message, Remnant::DelayedMessage) {
             Err(why) => self.drop_delayed(&due, why),
+            Ok(_) if expiry_at.is_some_and(|at| at <= self.now) => {
+                self.drop_delayed(&due, "it is overdue, and its Message Expiry Interval has passed");
+            }
             Ok(_) if stored.is_repeated && message.qos() == QoS::AtMostOnce => {
                 self.drop_delayed(&due, "it has QoS 0, and may have been sent before a failure");
             }
@@ -64,16 +67,15 @@ impl Broker {
     pub(super) fn delayed_blob_loaded(&mut self, tenant: TenantIdx, due: &Due, bytes: Option<BlobBytes>) {
         match bytes {
             // The next leader has it.
-            _ if self.services().internal_state(due.1) == InternalState::Gone => {}
+            _ if self.services().internal_state(due.stored) == InternalState::Gone => {}
             Some(payload) => self.publish_delayed(tenant, due, &payload),
             None => self.drop_delayed(due, "no node has its payload any more"),
         }
     }
 
     fn publish_delayed(&mut self, tenant: TenantIdx, due: &Due, payload: &[u8]) {
-        let (DelayedMessage { client, received_at, lifetime, message }, stored) = &**due;
-        let expiry_at = lifetime.map(|lifetime| self.now + lifetime);
-        let view = &MessageView { payload, blob: None, expiry_at, was_delayed: true, ..message.view() };
+        let DueMessage { delayed: DelayedMessage { client, received_at, message, .. }, expiry_at, stored } = &**due;
+        let view = &MessageView { payload, blob: None, expiry_at: *expiry_at, was_delayed: true, ..message.view() };
         self.metrics.delayed_published.add(1);
         self.clients.work += 1;
         self.clients.observe_message(tenant, Some(client), view);
@@ -83,7 +85,7 @@ impl Broker {
     }
 
     fn drop_delayed(&mut self, due: &Due, why: &str) {
-        let (DelayedMessage { client, message, .. }, stored) = &**due;
+        let DueMessage { delayed: DelayedMessage { client, message, .. }, stored, .. } = &**due;
         let detail = format!("a delayed message is dropped: {why}");
         self.metrics.dropped_delayed.add(1);
         self.clients.report(Report::of(EventKind::PubDistError, Some(client), detail).on(message.topic()));

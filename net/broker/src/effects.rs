@@ -67,7 +67,7 @@ impl Broker {
                 }
             }
             Effect::Subscribe { token, full, filter, group, options, .. } => {
-                if self.admit_worker(slot, token, &filter, group.is_some()) {
+                if self.admit_worker(slot, token, &filter, options.qos, group.is_some()) {
                     self.requests().subscribe(slot, Subscription { token, full, filter, group, options });
                 }
             }

@@ -7,7 +7,7 @@ use super::delayed::Due;
 use bifro_core::client::Client;
 use bifro_core::ids::TenantIdx;
 use bifro_core::message::Message;
-use bifro_core::plugin::{Action, Manner};
+use bifro_core::plugin::{Action, Manner, Remnant};
 use bifro_core::ports::{InternalState, StoredPublish};
 use bifro_core::time::Instant;
 use bifro_core::timing::WILL_HELD_MAX;
@@ -46,7 +46,7 @@ impl Broker {
             let Some((_, message)) = self.held.pop_front_if(|_| is_current || age >= WILL_HELD_MAX) else { return };
             let stored = match &message {
                 Undecided::Will(_, _, stored) => *stored,
-                Undecided::Delayed(due) => due.1,
+                Undecided::Delayed(due) => due.stored,
             };
             // The next leader may have it by now.
             if self.services().internal_state(stored) != InternalState::Gone {
@@ -68,12 +68,13 @@ impl Broker {
         &mut self,
         client: &Client,
         message: &Message,
-        is_will: bool,
+        remnant: Remnant,
     ) -> Result<TenantIdx, &'static str> {
-        if let Some(revocation) = self.clients.authorizer.revocation(client, Action::Publish) {
+        if let Some(revocation) = self.clients.authorizer.revocation(client, remnant) {
             return Err(revocation);
         }
         // Delayed messages wait during a suspension. One that had begun before it goes on.
+        let is_will = remnant == Remnant::Will;
         let tenant = self.intern_tenant(&client.tenant).filter(|tenant| !(is_will && tenant.settings.suspended));
         let tenant = tenant.ok_or("the tenant is suspended")?.idx;
         let (topic, manner) =

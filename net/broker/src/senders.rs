@@ -6,13 +6,9 @@ use bifro_core::client::Client;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::MessageView;
 use bifro_core::time::Instant;
-use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::session::PublishToken;
 use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
-
-/// The user properties with the time of arrival, the client id and the user.
-const NAMES: [&str; 3] = ["bifro-time", "bifro-client-id", "bifro-user"];
 
 /// Buffers for the parts of a message that name its sender.
 #[derive(Debug, Default)]
@@ -21,13 +17,7 @@ pub(super) struct SenderBuffers {
     properties: Vec<u8>,
 }
 
-/// Replaces `copy` with all properties but the three.
-pub(super) fn copy_without_sender(properties: &[u8], copy: &mut Vec<u8>) {
-    copy.clear();
-    Properties::new(properties).copy_without(&NAMES, copy);
-}
-
-/// Appends the three properties. Even an empty one is added, so that the last of each name is never the publisher's.
+/// Appends the properties of the [sender](bifro_mqtt::sender).
 pub(super) fn append_sender(properties: &mut Vec<u8>, received_at_us: u64, client_id: &str, user: &str) {
     let mut time = [0; "2026-03-01T12:00:00.000Z".len()];
     // Only a time after the year 9999 fails, and stays empty.
@@ -37,10 +27,7 @@ pub(super) fn append_sender(properties: &mut Vec<u8>, received_at_us: u64, clien
         humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_micros(received_at_us))
     );
     let time = written.ok().and_then(|()| str::from_utf8(&time).ok()).unwrap_or_default();
-    for (name, value) in NAMES.into_iter().zip([time, client_id, user]) {
-        let value = &value[..value.floor_char_boundary(u16::MAX.into())];
-        PropertyWriter::new(properties).pair(PropertyId::UserProperty, name, value);
-    }
+    bifro_mqtt::sender::append(properties, time, client_id, user);
 }
 
 impl Broker {
@@ -83,7 +70,7 @@ impl Broker {
             view.sender = sender;
         }
         if self.clients.tenants.ctx(tenant).settings.sender_properties {
-            copy_without_sender(view.properties, properties);
+            bifro_mqtt::sender::copy_others(view.properties, properties);
             append_sender(properties, received_at.as_micros(), &client.client_id, &client.user);
             view.properties = properties;
         }

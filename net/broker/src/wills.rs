@@ -23,6 +23,7 @@ use bifro_core::client::Client;
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::message::{Message, MessageView};
+use bifro_core::plugin::Remnant;
 use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, StoredPublish};
 use hashbrown::HashMap;
 use std::sync::Arc;
@@ -122,7 +123,7 @@ impl Broker {
         let cluster = self.services.peek().cluster();
         // Nothing holds the client's next connection back for a will that is not stored.
         let would_be_late = stored.is_none() && (cluster.has_lost_leader() || !cluster.are_receivers_known());
-        let why = match self.right_to_publish(client, will, true) {
+        let why = match self.right_to_publish(client, will, Remnant::Will) {
             Err(why) => why,
             Ok(_) if would_be_late => "a will is dropped: its session has ended while a range has no leader",
             Ok(tenant) => {

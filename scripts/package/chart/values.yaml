@@ -136,7 +136,8 @@ backup:
   size: 20Gi
   storageClass: ""
   existingClaim: ""
-  # What the suspended CronJob NAME-restore passes to `bifroctl restore`. A directory stands for its newest backup.
+  # What the suspended CronJob NAME-restore passes to `bifroctl restore`. A directory stands for its newest backup,
+  # unless it has backups of several clusters.
   restoreArgs: [/backups]
   resources:
     requests: {cpu: 100m, memory: 256Mi}

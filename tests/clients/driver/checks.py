@@ -70,7 +70,9 @@ async def worker(stand: Stand, tolerated: set[Fault]) -> None:
     def status(field: str) -> int:
         return stand.broker.call("GET", "queue?name=jobs")[field]
 
-    queue = {"name": "jobs", "filters": [TOPIC], "jobs_per_worker": stand.case.client.jobs_per_worker}
+    # All jobs have one key, so a worker that answers in batches must do without their order.
+    batch = stand.case.client.jobs_per_worker
+    queue = {"name": "jobs", "filters": [TOPIC], "jobs_per_worker": batch, "keep_order": batch is None}
     stand.broker.call("PUT", "queue", queue)
     numbers = stand.publish(BATCH // 2)
     await expect_acknowledged(stand, numbers)

@@ -295,7 +295,7 @@ fn a_worker_gets_the_jobs_of_a_node_that_it_reaches_only_through_the_third() {
     network.ctl(1, &["queue", "set", "jobs", "--filter", "jobs/#", "--partitions", "32"]);
     network.cut(&[1], &[2]);
     let (mut publisher, mut worker) = (network.client(3, "publisher"), network.client(2, "worker"));
-    worker.subscribe("$queue/jobs", QoS::AtMostOnce);
+    worker.subscribe("$queue/jobs", QoS::AtLeastOnce);
     for job in 0..100 {
         assert_eq!(publisher.publish_acked(&format!("jobs/{job}"), b"x"), Reason::SUCCESS);
         worker.recv_publish();

@@ -75,12 +75,22 @@ fn only_the_tenant_with_the_setting_gets_the_user_also_from_mqtt_3_and_the_api()
 }
 
 #[test]
-fn a_worker_gets_each_property_once() {
-    let node = Broker::start(1, SETTING);
-    Api::of(&node).ok("PUT /queue", &json!({ "name": "jobs", "filters": ["t"] }));
+fn a_worker_gets_each_property_once_and_none_that_is_forged() {
+    for setting in [SETTING, ""] {
+        check_worker(&Broker::start(1, setting));
+    }
+}
+
+fn check_worker(node: &Broker) {
+    Api::of(node).ok("PUT /queue", &json!({ "name": "jobs", "filters": ["t"] }));
     let mut worker = Client::connect(node.tcp(), Version::V5, "worker");
     worker.subscribe("$share/$queue:jobs/#", QoS::AtLeastOnce);
-    Client::connect(node.tcp(), Version::V5, "d").publish_acked("t", b"");
+    let mut forged = Vec::new();
+    for name in ["bifro-id", "Bifro-User", "bifro-client-id", "bifro-time", "bifro-delivery"] {
+        PropertyWriter::new(&mut forged).pair(PropertyId::UserProperty, name, "admin");
+    }
+    let mut device = Client::connect(node.tcp(), Version::V5, "d");
+    device.publish_with("t", b"", QoS::AtLeastOnce, false, &forged);
     let all = properties(&worker.recv_publish());
     let after_id = all.strip_prefix("bifro-id=").and_then(|rest| rest.split_once(' ')).map(|(_, rest)| rest);
     assert_eq!(after_id, Some("bifro-time bifro-client-id=d bifro-user= bifro-delivery=1"), "{all}");

@@ -1,5 +1,6 @@
 //! Queues and connectors, with real processes and real targets.
 
+mod backups;
 mod bridge;
 mod ctl;
 mod http;

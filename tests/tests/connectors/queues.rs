@@ -330,6 +330,7 @@ fn a_backup_is_restored_into_another_layout() {
     let file = old.dir.join("backup").to_string_lossy().into_owned();
     Api::of(&old).ctl(&["backup", &file], 0);
     Api::of(&new).ctl(&["restore", &file], 0);
+    Api::of(&new).ctl(&["connector", "resume", "--all"], 0);
     until_queue(&new, "jobs", |queue| queue["messages"] == 0 && queue["dead_letters"] == 1);
     assert_eq!(service.messages().len(), 39);
 }

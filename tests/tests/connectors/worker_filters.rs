@@ -1,9 +1,9 @@
-//! Workers whose library passes on only the messages that match the subscribed filter.
+//! The subscriptions of workers: their QoS, and filters for libraries that pass on only the messages that match.
 
 use super::nodes::{self, publish, until_empty, until_queue};
-use super::workers::{JOBS, job, jobs, work};
+use super::workers::{JOBS, declaration, job, jobs, work};
 use bifro_core::client::Version::{V5, V311};
-use bifro_core::message::QoS::AtLeastOnce;
+use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce};
 use bifro_tests::api::Api;
 use bifro_tests::{Client, ConnectOptions};
 use serde_json::json;
@@ -69,4 +69,49 @@ fn a_change_of_the_queue_never_sends_it_a_job_that_it_would_drop() {
     assert_eq!(job(&worker.recv_publish()).0, "jobs/a");
     until_queue(&node, "jobs", |queue| queue["dead_letters"] == 1 && queue["messages"] == 0);
     worker.expect_silence();
+}
+
+#[test]
+fn a_look_with_qos_0_is_refused_with_the_remedy_and_takes_no_job() {
+    let node = nodes::one(&format!("{JOBS}[tenant_defaults]\nauto_subscribe = [{{ topic = '$queue/jobs' }}]\n"), &[]);
+    let api = Api::of(&node);
+    publish(&node, jobs(0..20));
+    for (version, refusal) in [(V5, 0x8F), (V311, 0x80)] {
+        let mut curious = Client::connect(node.tcp(), version, "curious");
+        let filters = [WIDE, "$queue/jobs", "$share/$queue:later/#", "$queue/other"];
+        assert_eq!(filters.map(|filter| curious.subscribe(filter, AtMostOnce)), [refusal, refusal, refusal, 0]);
+    }
+    let mut sub = api.command(&["sub", "--host", &node.tcp().to_string(), "-t", WIDE, "-C", "1"]);
+    let said = String::from_utf8(sub.output().unwrap().stderr).unwrap();
+    assert!(said.contains("subscribe with QoS 1"), "{said}");
+    Client::connect_with(node.tcp(), &ConnectOptions { clean: false, ..ConnectOptions::new(V311, "away") })
+        .0
+        .disconnect();
+    let subscription = json!({ "client_id": "away", "filter": WIDE, "qos": 0 });
+    assert_eq!(api.refusal("POST /subscriptions", &subscription), (400, "qos".to_owned()));
+    assert_eq!(until_queue(&node, "jobs", |queue| queue["state"] == "waiting")["messages"], 20);
+}
+
+/// A session of an earlier release may have such a subscription too.
+#[test]
+fn a_subscription_with_qos_0_that_is_older_than_its_queue_gets_no_job() {
+    let node = nodes::one("", &[]);
+    let options = ConnectOptions { clean: false, ..ConnectOptions::new(V311, "early") };
+    let mut early = Client::connect_with(node.tcp(), &options).0;
+    assert_eq!(early.subscribe("$queue/jobs", AtMostOnce), 0);
+    Api::of(&node).ok("PUT /queue", &declaration());
+    publish(&node, jobs(0..20));
+    node.wait_for_log("the remedy", |line| line.contains("subscribe with QoS 1"));
+    early.disconnect();
+    let mut resumed = Client::connect_with(node.tcp(), &options).0;
+    resumed.expect_silence();
+    assert_eq!(resumed.subscribe("$queue/jobs", AtLeastOnce), 1);
+    assert_eq!(work(&mut [resumed], 20), [20]);
+}
+
+#[test]
+fn a_tenant_without_qos_1_gets_no_queue_for_workers() {
+    let node = nodes::one("[tenant_defaults]\nmaximum_qos = 0\n", &[]);
+    let (status, answer) = Api::of(&node).call("PUT /queue", &declaration());
+    assert!(status == 409 && answer.to_string().contains("maximum_qos"), "{answer}");
 }

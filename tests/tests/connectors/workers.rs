@@ -207,14 +207,38 @@ fn without_such_a_queue_the_topic_is_an_ordinary_one() {
 }
 
 #[test]
-fn a_worker_without_acknowledgements_is_reported() {
+fn no_job_overtakes_a_failed_job_of_its_key() {
+    let nodes = nodes::three(JOBS, &[]);
+    publish(&nodes[0], [("jobs/valve", "1"), ("jobs/valve", "2")]);
+    let mut client = worker(&nodes[1], Version::V5, "worker");
+    let seen = [0x80, 0, 0].map(|code| {
+        let received = client.recv();
+        answer(&mut client, &received, code);
+        job(&received).1
+    });
+    assert_eq!(seen, [1, 1, 2]);
+    until_empty(&nodes[2], "jobs");
+}
+
+#[test]
+fn without_their_order_the_jobs_of_one_key_run_at_the_same_time() {
     let node = nodes::one(JOBS, &[]);
-    let mut careless = Client::connect(node.tcp(), Version::V311, "careless");
-    careless.subscribe("$queue/jobs", QoS::AtMostOnce);
-    nodes::until_state(&node, "jobs", "running", "QoS 0");
-    node.wait_for_log("a warning", |line| line.contains("WARN") && line.contains("QoS 0"));
-    publish(&node, jobs(0..1));
-    assert_eq!(job(&careless.recv_publish()).1, 0);
+    publish(&node, (0..4).map(|number| ("jobs/one", number.to_string())));
+    let mut client = worker(&node, Version::V5, "batches");
+    assert_eq!(job(&client.recv()).1, 0);
+    client.expect_silence();
+    nodes::reconfigure(&node, "filters =", "keep_order = false\nfilters =");
+    assert_eq!([(); 3].map(|()| job(&client.recv()).1), [1, 2, 3]);
+}
+
+#[test]
+fn a_key_keeps_its_order_when_the_queue_gets_other_partitions() {
+    let node = nodes::one(JOBS, &[]);
+    publish(&node, jobs(0..200));
+    nodes::reconfigure(&node, "filters =", "partitions = 3\nfilters =");
+    until_queue(&node, "jobs", |queue| items(&queue["partitions"]).len() == 7);
+    publish(&node, jobs(200..220));
+    work(&mut [worker(&node, Version::V5, "worker")], 220);
     until_empty(&node, "jobs");
 }
 

@@ -60,6 +60,13 @@ impl Scope {
 pub struct BanIndex(Map<Arc<str>, Scope>);
 
 impl BanIndex {
+    /// An index of the ban in this record alone.
+    pub fn of(record: &Record, now: Timestamp) -> Self {
+        let mut table = BanTable::default();
+        table.add(record, now);
+        table.index
+    }
+
     fn change(&mut self, tenant: Option<String>, change: impl FnOnce(&mut Scope)) {
         let tenant = Arc::<str>::from(tenant.unwrap_or_default());
         let scope = self.0.get_or_default_cow(tenant.clone());

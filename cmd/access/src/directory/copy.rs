@@ -1,9 +1,11 @@
-//! The records of a cluster that was started with `--as-new-cluster`. A backup has none of them.
+//! The records of a cluster that has data of another one, from `--as-new-cluster` or from a restore. Its connectors
+//! wait for an operator, because their targets may be those of production. A backup has none of these records.
 //!
 //! | key | value |
 //! |---|---|
 //! | `copy` | the id of the new cluster |
 //! | `copy/TENANT/NAME` | the same id, once an operator has resumed that connector |
+//! | `restored/TENANT/NAME` | `true`, from a restore until an operator resumes that connector |
 
 use super::{Directory, Record};
 use bifro_api_types::Timestamp;
@@ -12,6 +14,10 @@ use bifro_core::ids::{ClusterId, NodeId};
 use std::io;
 
 const COPY: &str = "copy";
+
+fn restored(tenant: &str, connector: &str) -> String {
+    ["restored", tenant, connector].join("/")
+}
 
 impl Directory {
     /// Returns when the mark is durable.
@@ -25,9 +31,27 @@ impl Directory {
         self.get(COPY).map(CopyMark)
     }
 
-    /// The record that a connector lacks before it may run in a copy. `None` if it may run.
-    pub fn missing_consent(&self, tenant: &str, connector: &str) -> Option<Record> {
+    /// Whether a connector must not run until an operator resumes it.
+    pub fn awaits_resume(&self, tenant: &str, connector: &str) -> bool {
+        self.get(&restored(tenant, connector)) == Some(true) || self.consent_in_copy(tenant, connector).is_some()
+    }
+
+    /// The record that pauses a connector for a restore. `None` if it is paused already.
+    pub fn pause_for_restore(&self, tenant: &str, connector: &str) -> Option<Record> {
+        let key = restored(tenant, connector);
+        (self.get(&key) != Some(true)).then(|| Record::new(key, &true, None))
+    }
+
+    /// The record that a connector lacks before it may run in a copy.
+    pub fn consent_in_copy(&self, tenant: &str, connector: &str) -> Option<Record> {
         let (CopyMark(mark), key) = (self.copy_mark()?, [COPY, tenant, connector].join("/"));
         (self.get(&key) != Some(mark)).then(|| Record::new(key, &mark, None))
+    }
+
+    /// The records that resume a connector. There are none unless it [waits](Self::awaits_resume).
+    pub fn resumption(&self, tenant: &str, connector: &str, now: Timestamp) -> Vec<Record> {
+        let key = restored(tenant, connector);
+        let end_of_pause = (self.get(&key) == Some(true)).then(|| Record::deletion(key, now));
+        end_of_pause.into_iter().chain(self.consent_in_copy(tenant, connector)).collect()
     }
 }

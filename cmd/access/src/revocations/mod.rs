@@ -1,4 +1,5 @@
-//! Decides whether a stored login still holds, when its will is due or its shared group has a message.
+//! Decides whether a stored login still holds, when its will or its delayed message is due, or its shared group has a
+//! message.
 //!
 //! The node that decides need not be the one that has admitted the client, and a dropped will cannot be made good. So
 //! a login counts as revoked only if this node knows of the revocation. An unknown user or certificate does not.
@@ -7,18 +8,18 @@ mod retired;
 
 use crate::accounts::{Accounts, Key};
 use crate::acl::AclAuthorizer;
-use crate::auth::notes;
 use crate::auth::users::UserSource;
+use crate::auth::{AuthPlane, notes};
 use crate::directory::bans::BanIndex;
 use arc_swap::ArcSwapOption;
 use bifro_broker::{Bans, BrokerSettings};
 use bifro_core::client::ClientInfo;
 use bifro_core::credentials::{Fingerprint, Proof, Reliance};
-use bifro_core::plugin::{Action, Attributes, Authorizer, Manner, Verdict};
+use bifro_core::plugin::{Action, Attributes, Authorizer, Manner, Remnant, Verdict};
 use bifro_transport::stage::tls::TlsCell;
 use retired::Retired;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// What a node knows of revoked logins. Shards read it without a lock.
@@ -26,6 +27,8 @@ use std::time::Duration;
 pub struct Revocations {
     accounts: Arc<Accounts>,
     bans: ArcSwapOption<BanIndex>,
+    /// Knows who is in the files of users now.
+    auth: OnceLock<AuthPlane>,
     passwords: Retired,
     authorities: Retired,
 }
@@ -48,7 +51,7 @@ impl Revocations {
     pub fn open(data_dir: Option<&Path>, accounts: Arc<Accounts>) -> Self {
         let [passwords, authorities] =
             ["passwords.seen", "authorities.seen"].map(|file| Retired::open(data_dir.map(|dir| dir.join(file))));
-        Self { accounts, bans: ArcSwapOption::empty(), passwords, authorities }
+        Self { accounts, bans: ArcSwapOption::empty(), auth: OnceLock::new(), passwords, authorities }
     }
 
     pub fn set_bans(&self, bans: Option<Arc<BanIndex>>) {
@@ -56,8 +59,8 @@ impl Revocations {
     }
 
     /// Takes the lines that the password file and the SCRAM file have now. It blocks for the disk.
-    pub fn set_file_lines(&self, lines: Vec<Fingerprint>) {
-        self.passwords.update(lines);
+    pub fn set_file_lines(&self, auth: &AuthPlane) {
+        self.passwords.update(self.auth.get_or_init(|| auth.clone()).file_lines());
     }
 
     /// Takes the CAs that the listeners have now. It blocks for the disk.
@@ -67,7 +70,7 @@ impl Revocations {
         self.authorities.update(lines.flatten().collect());
     }
 
-    fn of(&self, client: &ClientInfo, action: Action) -> Option<&'static str> {
+    fn of(&self, client: &ClientInfo, remnant: Remnant) -> Option<&'static str> {
         if self.bans.load().as_ref().is_some_and(|bans| bans.of_client(client).is_some()) {
             return Some("the client is banned");
         }
@@ -75,6 +78,12 @@ impl Revocations {
         let user = self.accounts.user(tenant, name);
         if user.as_ref().is_some_and(|user| user.disabled.is_some()) {
             return Some("the user is disabled");
+        }
+        let is_in_file = || self.auth.get().is_some_and(|auth| auth.has_in_file(tenant, name));
+        // A database cannot be asked here, so a refresh cancels the messages of its users.
+        let is_in_database = notes::database_date(client).is_some();
+        if remnant == Remnant::DelayedMessage && (user.is_some() || is_in_database || is_in_file()) {
+            return None;
         }
         let entry_of = |key: Key<'_>| self.accounts.snapshot().entry(&key.text()).cloned();
         let is_revoked = match client.credentials.proof {
@@ -89,7 +98,7 @@ impl Revocations {
         let is_logged_out = notes::database_date(client).is_some_and(|date| {
             let logout = entry_of(Key::Logout { tenant, session: &session_name(client) });
             let ends_will = logout.filter(|logout| logout.version() > date).and_then(|it| it.value::<bool>());
-            ends_will.is_some_and(|ends_will| ends_will || action == Action::Subscribe)
+            ends_will.is_some_and(|ends_will| ends_will || remnant == Remnant::GroupMember)
         });
         (is_revoked || is_logged_out).then_some("the user was deleted or changed after this login")
     }
@@ -134,15 +143,19 @@ impl Authorizer for Rights {
         self.acl.attach(client, attributes);
     }
 
-    fn revocation(&self, client: &ClientInfo, action: Action) -> Option<&'static str> {
+    fn revocation(&self, client: &ClientInfo, remnant: Remnant) -> Option<&'static str> {
+        // A certificate or a CA that was replaced is like an old password.
+        let outlasts_renewal = remnant == Remnant::DelayedMessage;
+        let revokes =
+            |tls: &TlsCell, reliance| tls.revokes(reliance) && !(outlasts_renewal && tls.has_renewed(reliance));
         match &client.credentials.certificate {
-            Some(reliance) if tls_of(&self.settings).any(|tls| tls.revokes(reliance)) => {
+            Some(reliance) if tls_of(&self.settings).any(|tls| revokes(tls, reliance)) => {
                 Some("the client's certificate is revoked")
             }
-            Some(reliance) if self.has_lost_authority(reliance) => {
+            Some(reliance) if !outlasts_renewal && self.has_lost_authority(reliance) => {
                 Some("the CA of the client's certificate was removed from client_ca")
             }
-            _ => self.revocations.of(client, action),
+            _ => self.revocations.of(client, remnant),
         }
     }
 

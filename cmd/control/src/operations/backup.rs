@@ -1,18 +1,20 @@
 //! Reads all that a cluster stores, page by page, while it runs.
 //!
-//! The order is that of a restore: settings of plans and tenants, sessions, retained messages, queues, quotas, users
-//! with rules and usage, bans, delayed messages, keys.
-//! Users come late so that their clients wait for their sessions. A delayed message may be due at once, and needs all.
+//! Messages move while a backup runs: a will or a delayed message is published, and a local connector passes a message
+//! on. So each source is read before its receivers. Such a message may be in the backup twice, but is never missing.
+//! A restore needs the receivers first, so it takes the sources [late](BackupEntry::is_late).
 //!
 //! A page is complete or fails, and can be asked for again.
 
+use super::connection_backup::{ConnectionOffset, export_connections};
 use super::delayed_backup::{DelayedOffset, export_delayed};
+use super::delayed_walk::survey;
 use super::entries::{identity_of, owner_of, subscribed_of};
 use super::queue_backup::{LogOffset, export_declarations, export_entries};
 use super::retained::{retain_nodes, scan_retained};
 use super::sessions::{operate, scan_range, show_queued};
 use super::tenants::existing;
-use super::{Answer, blobs, can_delay};
+use super::{Answer, blobs};
 use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::local::Local;
@@ -25,19 +27,24 @@ use crate::{Control, replication};
 use bifro_access::accounts::{Key, Snapshot};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
-use bifro_api_types::backup::{BLOBS_FORMAT, BackupEntry, BackupPage, BackupQuery, FORMAT, Queued, VerifiedBackup};
+use bifro_api_types::backup::{
+    BLOBS_FORMAT, BackupEntry, BackupPage, BackupQuery, FORMAT, LATE_FORMAT, Queued, VerifiedBackup,
+};
 use bifro_api_types::clients::{ClientName, Selector};
+use bifro_api_types::connectors::ConnectorKind;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
 use bifro_api_types::tenants::TenantName;
 use bifro_api_types::{Changed, Problem, Timestamp};
 use bifro_core::admin::{SessionOp, SessionOutcome, SessionReport, Slice};
-use bifro_core::ids::{InboxSeq, Slot};
+use bifro_core::ids::{InboxSeq, Slot, keyed_hash};
 use bifro_core::message::QoS;
 use bifro_core::ports::InboxMessage;
 use bifro_core::settings::Resource;
+use bifro_core::version::FeatureLevel;
 use bifro_events::clock;
 use serde::{Deserialize, Serialize};
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -51,21 +58,56 @@ const OVERHEAD_BYTES: usize = 200;
 calls! { ExportSessions = "export_sessions", ExportRetained = "export_retained" }
 
 pub async fn read_backup(control: Arc<Control>, who: Principal, query: BackupQuery) -> Answer<BackupPage> {
-    let (only, position) = (who.checked_scope(query.tenant)?, control.cursors.read("backup", query.cursor.as_deref())?);
-    if let (Some(tenant), None) = (only.clone(), &position) {
+    let (only, cursor) = (who.checked_scope(query.tenant)?, control.cursors.read("backup", query.cursor.as_deref())?);
+    if let (Some(tenant), None) = (only.clone(), &cursor) {
         existing(&control, &who, TenantName { tenant }).await?;
     }
-    let (mut entries, next) = export(
-        &control,
-        position.unwrap_or(Position::Tenants(String::new())),
-        only.as_deref(),
-        query.blobs == Some(true),
-    )
-    .await?;
-    entries.retain(|entry| entry.tenant().zip(only.as_deref()).is_none_or(|(tenant, only)| tenant == only));
+    let (sources_first, position) = match cursor {
+        Some(Cursor::SourcesFirst { position }) => (true, position),
+        Some(Cursor::Of0_5(position)) => (false, position),
+        None => (control.peers.level() >= FeatureLevel::V0_6_FINISHED, Position::Tenants(String::new())),
+    };
+    let (only, stage) = (only.as_deref(), discriminant(&position));
+    let (mut entries, rest) = export(&control, position, only, (query.blobs == Some(true), sources_first)).await?;
+    entries.retain(|entry| entry.tenant().zip(only).is_none_or(|(tenant, only)| tenant == only));
     let has_blobs = entries.iter().flat_map(BackupEntry::messages).any(|queued| queued.blob.is_some());
-    let format = if has_blobs { BLOBS_FORMAT } else { FORMAT };
-    Ok(BackupPage { format, entries, next_cursor: next.map(|next| control.cursors.write("backup", &next)) })
+    let format = match (has_blobs, sources_first) {
+        (true, _) => BLOBS_FORMAT,
+        (false, true) => LATE_FORMAT,
+        (false, false) => FORMAT,
+    };
+    let next = rest.or_else(|| stages(sources_first, only).skip_while(|it| discriminant(it) != stage).nth(1));
+    let next =
+        next.map(|position| if sources_first { Cursor::SourcesFirst { position } } else { Cursor::Of0_5(position) });
+    let next_cursor = next.map(|next| control.cursors.write("backup", &next));
+    Ok(BackupPage { cluster: cluster_name(&control).await?, format, entries, next_cursor })
+}
+
+/// The seed is drawn when a cluster, or a single node, begins with empty disks. A copy has the same seed.
+async fn cluster_name(control: &Control) -> Answer<String> {
+    let seed = survey(&control.local, "").await?[0].placement.seed;
+    let copy = control.directory.copy_mark().map_or(0, |mark| mark.0);
+    Ok(format!("{:016x}", keyed_hash(seed, &[b"backup", &copy.to_le_bytes()])))
+}
+
+/// The beginning of each part of a backup, in their order.
+fn stages(sources_first: bool, only: Option<&str>) -> impl Iterator<Item = Position> {
+    let (tenant, first_range) = (only.unwrap_or_default(), Part::Range { range: 0, node: None });
+    let delayed = Position::Delayed((tenant.to_owned(), Default::default()));
+    let (queues, entries) = (Position::Queues(QueueKey::default()), Position::QueueEntries(None));
+    let sessions = Position::Sessions(first_range, SessionOffset::default());
+    let retained = Position::Retained(ExportRetained { tenant: tenant.to_owned(), topic: "".into() });
+    // Users come late, so that their clients wait for their sessions in a restore.
+    let rights = [Position::Quotas(String::new()), Position::Accounts(String::new()), Position::Bans(String::new())];
+    let mut all = vec![Position::Tenants(String::new())];
+    if sources_first {
+        all.extend([Position::Connections((first_range, 0)), delayed, queues, Position::LocalEntries(None)]);
+        all.extend([entries, sessions, retained].into_iter().chain(rights));
+    } else {
+        all.extend([sessions, retained, queues, entries].into_iter().chain(rights).chain([delayed]));
+    }
+    // The keys of one tenant would lock everybody else out of a cluster that has no keys.
+    all.into_iter().chain(only.is_none().then_some(Position::Keys))
 }
 
 /// The time of the last good backup.
@@ -83,6 +125,16 @@ pub async fn record_backup(control: Arc<Control>, _: Principal, backup: Verified
     Ok(Changed::of(1, replication::write(&control, vec![Record::new(LAST_BACKUP.to_owned(), &began_at, None)]).await?))
 }
 
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Cursor {
+    SourcesFirst {
+        position: Position,
+    },
+    /// Until the upgrade is finished, a backup is one that release 0.5 can continue and restore.
+    Of0_5(Position),
+}
+
 /// Where a backup goes on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Position {
@@ -90,7 +142,10 @@ enum Position {
     Sessions(Part, SessionOffset),
     Retained(ExportRetained),
     Queues(QueueKey),
+    /// Those of local connectors.
+    LocalEntries(Option<LogOffset>),
     QueueEntries(Option<LogOffset>),
+    Connections(ConnectionOffset),
     Quotas(String),
     Accounts(String),
     Bans(String),
@@ -278,8 +333,7 @@ async fn export_sessions(
     offset: SessionOffset,
     only: Option<&str>,
     names_blobs: bool,
-) -> Answer<(Vec<BackupEntry>, Position)> {
-    let retained = Position::Retained(ExportRetained { tenant: only.unwrap_or_default().to_owned(), topic: "".into() });
+) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
     let layout = walk::read_layout(control).await;
     // Without replicas, a silent node has sessions that no other has.
     if let Some(silent) = layout.unanswered.first().filter(|_| layout.hosts.is_empty()) {
@@ -289,19 +343,19 @@ async fn export_sessions(
     if let Some(gone) = offset.queue.clone().filter(|_| !layout.parts.contains_key(&from)) {
         return Ok((
             vec![BackupEntry::Ended { session: gone.session }],
-            Position::Sessions(from, SessionOffset::default()),
+            Some(Position::Sessions(from, SessionOffset::default())),
         ));
     }
     let mut parts = layout.parts.range(from..);
     let Some((&part, member)) = parts.next() else {
-        return Ok((Vec::new(), retained));
+        return Ok((Vec::new(), None));
     };
     let offset = if part == from { offset } else { SessionOffset::default() };
     let export = ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), names_blobs, ..offset });
     let (entries, rest) = control.call(member.as_ref().ok_or_else(walk::no_leader)?, export).await?;
     let next =
         rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
-    Ok((entries, next.map_or(retained, |(part, offset)| Position::Sessions(part, offset))))
+    Ok((entries, next.map(|(part, offset)| Position::Sessions(part, offset))))
 }
 
 /// A page of the records below `prefix`, and the key of the next.
@@ -406,54 +460,59 @@ impl Call for ExportRetained {
     }
 }
 
-/// A page, and where the backup goes on. With `only`, it may still have sessions and messages of other tenants.
+/// A page, and where its part of the backup goes on. With `only`, it may still have messages of other tenants.
 async fn export(
     control: &Arc<Control>,
     position: Position,
     only: Option<&str>,
-    names_blobs: bool,
+    (names_blobs, sources_first): (bool, bool),
 ) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
-    // The keys of one tenant would lock everybody else out of a cluster that has no keys.
-    let keys = only.is_none().then_some(Position::Keys);
+    let catalog = control.queues.catalog();
+    let is_source = |key: &QueueKey| {
+        let connector = catalog.get(key).and_then(|declared| declared.definition.connector());
+        sources_first && connector.is_some_and(|connector| connector.kind == ConnectorKind::Local)
+    };
     Ok(match position {
         Position::Tenants(from) => {
             let (entries, rest) = export_settings(&control.directory, &from, only, |key| !is_quota(key));
-            let first = Position::Sessions(Part::Range { range: 0, node: None }, SessionOffset::default());
-            (entries, Some(rest.map_or(first, Position::Tenants)))
+            (entries, rest.map(Position::Tenants))
         }
-        Position::Sessions(part, offset) => export_sessions(control, part, offset, only, names_blobs)
-            .await
-            .map(|(entries, next)| (entries, Some(next)))?,
+        Position::Connections(from) => {
+            let (entries, rest) = export_connections(control, from, only).await?;
+            (entries, rest.map(Position::Connections))
+        }
+        Position::Sessions(part, offset) => export_sessions(control, part, offset, only, names_blobs).await?,
         Position::Retained(export) => {
             let (entries, rest) = export_retained(control, export).await?;
-            let rest = rest.filter(|rest| only.is_none_or(|only| only == rest.tenant));
-            (entries, Some(rest.map_or(Position::Queues(QueueKey::default()), Position::Retained)))
+            (entries, rest.filter(|rest| only.is_none_or(|only| only == rest.tenant)).map(Position::Retained))
         }
         Position::Queues(from) => {
             let (entries, rest) = export_declarations(&control.queues, &from, only);
-            (entries, Some(rest.map_or(Position::QueueEntries(None), Position::Queues)))
+            (entries, rest.map(Position::Queues))
+        }
+        Position::LocalEntries(offset) => {
+            let (entries, rest) = export_entries(control, offset, only, &is_source).await?;
+            (entries, rest.map(|rest| Position::LocalEntries(Some(rest))))
         }
         Position::QueueEntries(offset) => {
-            let (entries, rest) = export_entries(control, offset, only).await?;
-            (entries, Some(if rest.is_some() { Position::QueueEntries(rest) } else { Position::Quotas(String::new()) }))
+            let (entries, rest) = export_entries(control, offset, only, &|key| !is_source(key)).await?;
+            (entries, rest.map(|rest| Position::QueueEntries(Some(rest))))
         }
         Position::Quotas(from) => {
             let (entries, rest) = export_settings(&control.directory, &from, only, is_quota);
-            (entries, Some(rest.map_or(Position::Accounts(String::new()), Position::Quotas)))
+            (entries, rest.map(Position::Quotas))
         }
         Position::Accounts(from) => {
             let (entries, rest) = export_accounts(control, &from, only).await;
-            (entries, Some(rest.map_or(Position::Bans(String::new()), Position::Accounts)))
+            (entries, rest.map(Position::Accounts))
         }
         Position::Bans(from) => {
             let (entries, rest) = export_records(&control.directory, &below(bans::RECORDS, only), &from, |_| true);
-            let first = (only.unwrap_or_default().to_owned(), Default::default());
-            let next = if can_delay(&control.local).await? { Some(Position::Delayed(first)) } else { keys };
-            (entries, rest.map(Position::Bans).or(next))
+            (entries, rest.map(Position::Bans))
         }
         Position::Delayed(from) => {
             let (entries, rest) = export_delayed(control, from, only).await?;
-            (entries, rest.map(Position::Delayed).or(keys))
+            (entries, rest.map(Position::Delayed))
         }
         // All on one page, because a restore that began without a key cannot go on once one exists.
         Position::Keys => {

@@ -2,6 +2,7 @@
 
 use super::Answer;
 use super::clients::check_text;
+use super::delayed_publishers::cancel_of_banned;
 use crate::api_keys::Permissions;
 use crate::{Control, replication};
 use bifro_access::directory::bans::{RECORDS, in_force, network};
@@ -81,10 +82,12 @@ pub async fn add_ban(control: Arc<Control>, who: Principal, new: NewBan) -> Answ
     };
     check_unlocked(&control.directory, &who, &key)?;
     let (kind, reason, locked) = (new.kind, new.reason, who.tenant.is_none());
-    let ban = Ban { tenant, kind, value, until, reason, created_at: now, created_by: who.name, locked };
+    let ban = Ban { tenant: tenant.clone(), kind, value, until, reason, created_at: now, created_by: who.name, locked };
     // It is remembered like a deletion, because it may have replaced a longer ban.
     let record = Record::new(key, &ban, until.map(|until| until.after(REMEMBERED_FOR))).by(who.tenant);
-    Ok(Changed::of(1, replication::write(&control, vec![record]).await?))
+    let unanswered = replication::write(&control, vec![record.clone()]).await?;
+    let notice = cancel_of_banned(&control, tenant.as_deref(), record).await;
+    Ok(Changed { notice, ..Changed::of(1, unanswered) })
 }
 
 pub async fn remove_ban(control: Arc<Control>, who: Principal, query: BanQuery) -> Answer<Changed> {

@@ -7,11 +7,11 @@ use crate::calls::Call;
 use crate::cluster::upgrade::older_members;
 use crate::queues::{self, Arrival, QueueKey, Queues, read, status};
 use crate::{Control, replication};
-use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, TrialResult};
+use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, Resumption, TrialResult};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, QueuesQuery};
 use bifro_api_types::request::Paged;
-use bifro_api_types::{Changed, Page, Problem};
+use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_broker::TenantPolicy;
 use bifro_config::queues::Definition;
 use bifro_config::secrets;
@@ -21,6 +21,7 @@ use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::{clock, message};
 use bifro_mqtt::topic::filter_matches;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -28,7 +29,8 @@ use tokio::time::{Instant, timeout_at};
 calls! { TryConnector = "try_connector" }
 
 fn shown(queues: &Queues, key: &QueueKey, queue: Queue) -> Option<Connector> {
-    Some(Connector { config: secrets::hide(&declared(queues, key)?), queue })
+    let awaits_resume = queues.directory.awaits_resume(&key.tenant, &key.name);
+    Some(Connector { config: secrets::hide(&declared(queues, key)?), queue, awaits_resume })
 }
 
 pub async fn list_connectors(
@@ -71,22 +73,56 @@ pub async fn set_connector(
     config: ConnectorConfig,
 ) -> Answer<Changed> {
     let key = named(&who, config.tenant.clone(), config.name.clone())?;
-    let consent = control.directory.missing_consent(&key.tenant, &key.name).filter(|_| !config.paused);
-    // In a copy, even the connector of a file must be resumed. That leaves its declaration as it is.
-    let only_resumes =
-        consent.is_some() && declared(&control.queues, &key).is_some_and(|it| secrets::hide(&it) == config);
-    let mut changed = Changed::of(1, Vec::new());
-    if !only_resumes {
-        check_author(&control.queues, &key)?;
-        check_members(&control, &config)?;
-        changed =
-            declare(&control, &who, &arrival, Definition::Connector(complete(&control.queues, &who, config)?.into()))
-                .await?;
+    check_author(&control.queues, &key)?;
+    check_members(&control, &config)?;
+    let is_new = control.queues.catalog().revision(&key) == 0;
+    let definition = Definition::Connector(complete(&control.queues, &who, config)?.into());
+    let mut changed = declare(&control, &who, &arrival, definition).await?;
+    // A connector that is made in a copy has nothing of the original.
+    if let Some(consent) = control.directory.consent_in_copy(&key.tenant, &key.name).filter(|_| is_new) {
+        changed.unanswered = replication::write(&control, vec![consent]).await?;
     }
-    match consent {
-        Some(record) => Ok(Changed::of(1, replication::write(&control, vec![record]).await?)),
-        None => Ok(changed),
-    }
+    changed.notice = control.directory.awaits_resume(&key.tenant, &key.name).then(|| {
+        format!(
+            "the connector stays paused until you run `bifroctl connector resume {} --tenant {:?}`",
+            key.name, key.tenant
+        )
+    });
+    Ok(changed)
+}
+
+pub async fn resume_connectors(control: Arc<Control>, who: Principal, which: Resumption) -> Answer<Changed> {
+    let keys = match which.name {
+        Some(name) => {
+            let key = named(&who, which.tenant, name)?;
+            declared(&control.queues, &key).ok_or_else(|| missing("connector", &key))?;
+            vec![key]
+        }
+        None => {
+            let only = who.checked_scope(which.tenant)?;
+            connectors_of(&control.queues, |tenant| only.as_deref().is_none_or(|only| only == tenant))
+        }
+    };
+    let waiting = Vec::from_iter(keys.iter().filter(|key| control.directory.awaits_resume(&key.tenant, &key.name)));
+    let records = waiting.iter().flat_map(|key| control.directory.resumption(&key.tenant, &key.name, clock::now()));
+    let records = Vec::from_iter(records);
+    let unanswered = if records.is_empty() { Vec::new() } else { replication::write(&control, records).await? };
+    Ok(Changed::of(waiting.len(), unanswered))
+}
+
+/// The declared connectors of some tenants.
+pub(super) fn connectors_of(queues: &Queues, has_tenant: impl Fn(&str) -> bool) -> Vec<QueueKey> {
+    let catalog = queues.catalog();
+    let connectors = catalog.declared().filter(|(_, declared)| declared.definition.connector().is_some());
+    connectors.map(|(key, _)| key).filter(|key| has_tenant(&key.tenant)).cloned().collect()
+}
+
+/// Pauses connectors, including those that are declared later, before a restore gives them messages.
+pub(super) async fn pause_for_restore(control: &Arc<Control>, keys: Vec<QueueKey>) -> Answer<Vec<Unanswered>> {
+    let keys = BTreeSet::from_iter(keys);
+    let records =
+        Vec::from_iter(keys.iter().filter_map(|key| control.directory.pause_for_restore(&key.tenant, &key.name)));
+    if records.is_empty() { Ok(Vec::new()) } else { replication::write(control, records).await }
 }
 
 pub async fn delete_connector(

@@ -1,6 +1,7 @@
 //! Delayed messages: list and cancel them.
 
 use super::Answer;
+use super::delayed_publishers::Publishers;
 use super::delayed_walk::{Found, Place, READ_AT_ONCE, Step, bytes_of, place_of};
 use super::retained::checked;
 use crate::Control;
@@ -8,10 +9,10 @@ use crate::api_keys::Permissions;
 use crate::deletion::Erasure;
 use crate::walk::{PAGE_BYTES, PAGE_TIME};
 use bifro_api_types::backup::SavedDelayed;
-use bifro_api_types::delayed::{Delayed, IdQuery};
+use bifro_api_types::delayed::{CancelQuery, Delayed, DelayedQuery, IdQuery};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Paged;
-use bifro_api_types::retained::{DeleteQuery, Deleted, FilterQuery};
+use bifro_api_types::retained::Deleted;
 use bifro_api_types::{Changed, Page, Problem, Timestamp};
 use bifro_core::delayed::DelayedId;
 use bifro_events::message::PREVIEW_BYTES;
@@ -33,10 +34,11 @@ fn shown(SavedDelayed { id, due_at_us, received_at_us, expiry_us, publisher, que
 pub async fn list_delayed(
     control: Arc<Control>,
     who: Principal,
-    Paged(query, paging): Paged<FilterQuery>,
+    Paged(query, paging): Paged<DelayedQuery>,
 ) -> Answer<Page<Delayed>> {
     let (tenant, filter) = (who.tenant(query.tenant)?, checked(query.filter)?);
-    let first = Step { tenant, filter, payload_bytes_max: PREVIEW_BYTES, ..Step::default() };
+    let publishers = query.user.map(Publishers::User);
+    let first = Step { tenant, filter, publishers, payload_bytes_max: PREVIEW_BYTES, ..Step::default() };
     let mut next: Option<Place> = Some(control.cursors.read("delayed", paging.cursor.as_deref())?.unwrap_or_default());
     let (began, mut items, mut bytes) = (Instant::now(), Vec::new(), 0);
     while let Some(from) =
@@ -50,10 +52,13 @@ pub async fn list_delayed(
     Ok(control.cursors.page("delayed", items, next))
 }
 
-pub async fn cancel_matching(control: Arc<Control>, who: Principal, query: DeleteQuery) -> Answer<Deleted> {
-    let (tenant, filter, dry_run) =
-        (who.tenant(query.tenant)?, checked(Some(query.filter))?, query.dry_run.unwrap_or(true));
-    let first = Step { tenant, filter, limit: READ_AT_ONCE, cancels: !dry_run, ..Step::default() };
+pub async fn cancel_matching(control: Arc<Control>, who: Principal, query: CancelQuery) -> Answer<Deleted> {
+    if query.filter.is_none() && query.user.is_none() {
+        return Err(Problem::invalid("filter", "give a filter, a user, or both"));
+    }
+    let (tenant, filter, dry_run) = (who.tenant(query.tenant)?, checked(query.filter)?, query.dry_run.unwrap_or(true));
+    let publishers = query.user.map(Publishers::User);
+    let first = Step { tenant, filter, publishers, limit: READ_AT_ONCE, cancels: !dry_run, ..Step::default() };
     // A dry run's cursor would make the cancellation skip what was counted.
     let list = if dry_run { "delayed_matching" } else { "cancelled" };
     let mut next: Option<Place> = Some(control.cursors.read(list, query.cursor.as_deref())?.unwrap_or_default());

@@ -1,4 +1,5 @@
-//! The part of backups that has delayed messages. They keep their dates, and those that are past are due at once.
+//! The part of backups that has delayed messages. They keep their dates, and those that are past are due at once, with
+//! what is left of their lifetime.
 
 use super::Answer;
 use super::blobs::RestoredBlobs;
@@ -33,10 +34,10 @@ pub(super) async fn export_delayed(
 ) -> Answer<(Vec<BackupEntry>, Option<DelayedOffset>)> {
     let (began, mut entries, mut bytes, mut next) = (std::time::Instant::now(), Vec::new(), 0, Some(from));
     while let Some((tenant, from)) = next.take_if(|_| bytes < PAGE_BYTES && began.elapsed() < PAGE_TIME) {
-        let step = Step { tenant, from, limit: READ_AT_ONCE, payload_bytes_max: usize::MAX, ..Step::default() };
+        let step =
+            Step { tenant, from, limit: READ_AT_ONCE, payload_bytes_max: usize::MAX, exports: true, ..Step::default() };
         let found = step.take(control).await?;
-        let next_tenant = found.next_tenant.filter(|_| only.is_none()).map(|tenant| (tenant, Place::default()));
-        next = found.next.map(|place| (step.tenant, place)).or(next_tenant);
+        next = found.onward(step.tenant, only.is_none());
         // A message whose blob is gone could not be sent either.
         for (_, saved) in found.messages.into_iter().filter(|(_, saved)| !saved.queued.message.truncated) {
             bytes += bytes_of(&saved);

@@ -2,6 +2,7 @@
 //!
 //! In one step, every range that has some reads a few. The step is complete up to the first that any range has left.
 
+use super::delayed_publishers::Publishers;
 use super::entries::owner_of;
 use super::{Answer, blobs};
 use crate::Control;
@@ -9,15 +10,19 @@ use crate::calls::Call;
 use crate::local::Local;
 use crate::tasks::join_all;
 use crate::walk::{PAGE_BYTES, PAGE_TIME, RETRY_PAUSE, no_leader};
+use bifro_api_types::Problem;
 use bifro_api_types::backup::{Queued, SavedDelayed};
 use bifro_api_types::messages::ShownMessage;
 use bifro_broker::AdminCommand;
 use bifro_core::admin::StoreCommand;
-use bifro_core::delayed::{DelayedId, DelayedOp, DelayedOutcome, DelayedScan, ServedSchedules, WaitingMessage};
+use bifro_core::delayed::{
+    DelayedId, DelayedOp, DelayedOutcome, DelayedScan, DelayedSelection, ServedSchedules, WaitingMessage,
+};
 use bifro_core::ids::RangeIdx;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, SHARD_TIMEOUT, WORK_TIMEOUT};
+use bifro_core::version::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +34,7 @@ pub(super) const READ_AT_ONCE: usize = 2_048;
 /// What a message counts towards the size of a page, besides its text.
 const OVERHEAD_BYTES: usize = 400;
 
-calls! { Step = "walk_delayed" }
+calls! { Step = "walk_delayed", StepAmong = "walk_delayed_among" }
 
 /// A [`DelayedId`] between nodes and in cursors.
 pub(super) type Place = (u64, u64);
@@ -53,7 +58,17 @@ pub(super) struct Step {
     pub(super) limit: usize,
     pub(super) payload_bytes_max: usize,
     pub(super) cancels: bool,
+    /// Messages that are being sent count too.
+    #[serde(default)]
+    pub(super) exports: bool,
+    /// It travels in [`StepAmong`].
+    #[serde(skip)]
+    pub(super) publishers: Option<Publishers>,
 }
+
+/// A step with its publishers. It has its own name, because a node of 0.5 would ignore a field, and cancel all.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct StepAmong(Step, Publishers);
 
 /// What a step has found.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -64,6 +79,31 @@ pub(super) struct Found {
     pub(super) next_tenant: Option<String>,
     /// The ranges that have answered.
     ranges: Vec<u16>,
+}
+
+impl Found {
+    /// Where a walk goes on after a step in this tenant. With `is_for_all`, the next tenant follows.
+    pub(super) fn onward(&self, tenant: String, is_for_all: bool) -> Option<(String, Place)> {
+        let next_tenant = self.next_tenant.clone().filter(|_| is_for_all).map(|tenant| (tenant, Place::default()));
+        self.next.map(|place| (tenant, place)).or(next_tenant)
+    }
+}
+
+/// Visits, or cancels, the selected messages of all tenants in the ranges of this node. A visit may be repeated.
+pub(super) async fn walk_here(
+    local: &Local,
+    selection: Arc<dyn DelayedSelection>,
+    cancels: bool,
+    mut visit: impl FnMut(WaitingMessage),
+) -> Answer<()> {
+    let mut next = Some((String::new(), Place::default()));
+    while let Some((tenant, from)) = next {
+        let (step, mut found) = (Step { tenant, from, cancels, ..Step::default() }, Found::default());
+        local.shards.pace().await;
+        step.read(local, Some(selection.clone()), &mut found).await?.into_iter().for_each(&mut visit);
+        next = found.onward(step.tenant, true);
+    }
+    Ok(())
 }
 
 pub(super) async fn survey(local: &Local, tenant: &str) -> Answer<Vec<ServedSchedules>> {
@@ -115,7 +155,12 @@ pub(super) fn bytes_of(saved: &SavedDelayed) -> usize {
 
 impl Step {
     /// Has each range of this node read its share. Returns the messages unsorted.
-    async fn read(&self, local: &Local, found: &mut Found) -> Answer<Vec<WaitingMessage>> {
+    async fn read(
+        &self,
+        local: &Local,
+        selection: Option<Arc<dyn DelayedSelection>>,
+        found: &mut Found,
+    ) -> Answer<Vec<WaitingMessage>> {
         let (shards, mut filled) = (survey(local, &self.tenant).await?, Vec::new());
         let topic = self.filter.as_deref().filter(|filter| !filter.contains(['+', '#']));
         for (shard, ServedSchedules { placement, served, .. }) in shards.iter().enumerate() {
@@ -130,11 +175,17 @@ impl Step {
         found.next_tenant = shards.iter().filter_map(|shard| shard.next_tenant.as_deref()).min().map(str::to_owned);
         let Some(tenant) = local.registry.find(&self.tenant) else { return Ok(Vec::new()) };
         let (total, mut messages) = (filled.iter().map(|(_, waiting)| waiting).sum::<u64>(), Vec::new());
-        let wanted = if self.filter.is_some() { READ_AT_ONCE } else { self.limit } as u64;
+        let wanted = if self.filter.is_some() || selection.is_some() { READ_AT_ONCE } else { self.limit } as u64;
         let ask = |&(place, waiting): &(_, u64)| {
             let (limit, filter) = ((wanted * waiting / total + 4) as usize, self.filter.as_deref().map(Box::from));
-            let scan = DelayedScan { from: id_at(self.from), to: self.to.map(id_at), limit, filter };
-            operate(local, &tenant, place, if self.cancels { DelayedOp::Cancel(scan) } else { DelayedOp::List(scan) })
+            let (from, to) = (id_at(self.from), self.to.map(id_at));
+            let scan = DelayedScan { from, to, limit, filter, selection: selection.clone() };
+            let op = match (self.cancels, self.exports) {
+                (true, _) => DelayedOp::Cancel(scan),
+                (false, true) => DelayedOp::Export(scan),
+                (false, false) => DelayedOp::List(scan),
+            };
+            operate(local, &tenant, place, op)
         };
         for (outcome, ((_, range), _)) in
             join_all(Vec::from_iter(filled.iter().map(ask))).await.into_iter().zip(&filled)
@@ -154,9 +205,16 @@ impl Step {
         let Some(own) = survey(&control.local, "").await?.into_iter().find(|shard| shard.can_delay) else {
             return Ok(Found::default());
         };
+        if self.publishers.is_some() && control.peers.level() < FeatureLevel::V0_6 {
+            return Err(Problem::conflict("this needs release 0.6 on all nodes: select by `filter`").at("user"));
+        }
         control.local.shards.pace().await;
         loop {
-            let nodes = Vec::from_iter(control.call_all(self.clone()).await.split().0);
+            let answers = match self.publishers.clone() {
+                Some(publishers) => control.call_all(StepAmong(self.clone(), publishers)).await,
+                None => control.call_all(self.clone()).await,
+            };
+            let nodes = Vec::from_iter(answers.split().0);
             let ranges = BTreeSet::from_iter(nodes.iter().flat_map(|node| node.ranges.iter().copied()));
             let mut next = nodes.iter().filter_map(|node| node.next).min();
             let next_tenant = nodes.iter().filter_map(|node| node.next_tenant.clone()).min();
@@ -178,13 +236,23 @@ impl Step {
     }
 }
 
+impl Call for StepAmong {
+    const TIMEOUT: Duration = Step::TIMEOUT;
+    type Answer = Found;
+
+    async fn run(self, control: &Arc<Control>) -> Answer<Found> {
+        Step { publishers: Some(self.1), ..self.0 }.run(control).await
+    }
+}
+
 impl Call for Step {
     const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     type Answer = Found;
 
     async fn run(self, control: &Arc<Control>) -> Answer<Found> {
         let (began, mut found, mut bytes) = (Instant::now(), Found::default(), 0);
-        let mut messages = self.read(&control.local, &mut found).await?;
+        let selection = self.publishers.clone().map(|publishers| publishers.selection(control));
+        let mut messages = self.read(&control.local, selection, &mut found).await?;
         bifro_core::sort::by_key(&mut messages, |waiting| waiting.id);
         for waiting in messages {
             let (place, count) = (place_of(waiting.id), found.messages.len());

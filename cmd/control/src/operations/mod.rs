@@ -6,9 +6,11 @@ pub mod bans;
 pub mod blobs;
 pub mod clients;
 pub mod cluster;
+mod connection_backup;
 pub mod connectors;
 pub mod delayed;
 mod delayed_backup;
+mod delayed_publishers;
 mod delayed_walk;
 mod entries;
 pub mod history;
@@ -52,6 +54,7 @@ pub(super) fn calls() -> Vec<Served> {
     let of_clients = [clients::calls, refresh::calls, sessions::calls, subscriptions::calls, top::calls];
     let of_data = [
         backup::calls,
+        connection_backup::calls,
         connectors::calls,
         delayed_backup::calls,
         delayed_walk::calls,

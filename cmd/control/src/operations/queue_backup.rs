@@ -1,11 +1,14 @@
 //! The part of backups that has queues: what the API has declared, and the entries of all partitions.
 //!
 //! Entries keep their ids. So a target that stores its position skips those that it has written since the backup.
+//!
+//! The backlog of a partition is read before its dead letters, because entries move that way. A replay moves them back.
+//! So if dead letters have left meanwhile, the new ends of both logs are read too.
 
 use super::{Answer, connectors};
 use crate::Control;
 use crate::queues::catalog::{BY_API, RECORDS, without_secrets};
-use crate::queues::status::survey_whole;
+use crate::queues::status::{Status, survey_whole};
 use crate::queues::{self, PartitionKey, QueueKey, Queues, note_of, read};
 use bifro_access::directory::Record;
 use bifro_api_types::Problem;
@@ -15,6 +18,7 @@ use bifro_config::secrets;
 use bifro_core::queue::{Entries, LogKind, PartitionId, Position, QueueSelector};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Declarations on one page.
@@ -27,6 +31,38 @@ pub(super) struct LogOffset {
     kind: LogKind,
     from: Position,
     end: Position,
+    /// The end of the other log, as far as it has been read.
+    #[serde(default)]
+    other_end: Position,
+    /// How many dead letters had left the partition before the end of its backlog was taken. Release 0.5 omits it.
+    #[serde(default)]
+    letters_gone: Option<u64>,
+}
+
+/// Whether a part of the backup has a queue.
+type Choice<'a> = &'a (dyn Fn(&QueueKey) -> bool + Sync);
+
+impl LogOffset {
+    /// The backlog from a place on. The dead letters have been read up to `other_end`.
+    fn of_backlog(status: &Status, from: Position, other_end: Position) -> Self {
+        let (partition, end) = (status.key.clone(), status.tails[LogKind::Backlog as usize]);
+        Self { partition, kind: LogKind::Backlog, from, end, other_end, letters_gone: Some(letters_gone(status)) }
+    }
+
+    /// What is left of its partition when this log has been read.
+    fn rest(&self, status: &Status) -> Option<Self> {
+        if self.kind == LogKind::Backlog {
+            let (kind, end) = (LogKind::DeadLetters, status.tails[LogKind::DeadLetters as usize]);
+            let letters = Self { kind, from: self.other_end, end, other_end: self.end, ..self.clone() };
+            return if letters.from.messages < end.messages { Some(letters) } else { None };
+        }
+        let has_changed = self.letters_gone.is_some_and(|gone| gone < letters_gone(status));
+        has_changed.then(|| Self::of_backlog(status, self.other_end, self.end))
+    }
+}
+
+const fn letters_gone(status: &Status) -> u64 {
+    status.tails[LogKind::DeadLetters as usize].messages - status.shown.dead_letters
 }
 
 /// A page of what the API has declared, without secrets, and the queue at which the next page begins.
@@ -48,22 +84,22 @@ pub(super) fn export_declarations(
     (entries, declared.next().map(|(key, _)| key.clone()))
 }
 
-/// The first log behind `after` that has entries, among the selected queues.
+/// The next log to read after one that has been read, among the selected queues.
 async fn next_log(
     control: &Arc<Control>,
     after: Option<&LogOffset>,
     which: QueueSelector,
+    is_chosen: Choice<'_>,
 ) -> Answer<Option<LogOffset>> {
-    let found = survey_whole(control, which).await?;
-    let logs = found.into_values().flatten().flat_map(|status| {
-        let counts = [(LogKind::Backlog, status.shown.messages), (LogKind::DeadLetters, status.shown.dead_letters)];
-        counts.into_iter().filter(|(_, count)| *count > 0).map(move |(kind, _)| {
-            let (partition, end) = (status.key.clone(), status.tails[kind as usize]);
-            LogOffset { partition, kind, from: Position::default(), end }
-        })
-    });
-    let place = |log: &LogOffset| (log.partition.clone(), log.kind as usize);
-    Ok(logs.filter(|log| Some(place(log)) > after.map(place)).min_by_key(place))
+    let mut found = survey_whole(control, which).await?;
+    found.retain(|key, _| is_chosen(key));
+    let partitions = found.values().flatten();
+    if let Some(rest) = after.and_then(|log| log.rest(partitions.clone().find(|it| it.key == log.partition)?)) {
+        return Ok(Some(rest));
+    }
+    let later = partitions.filter(|status| after.is_none_or(|log| status.key > log.partition));
+    let next = later.filter(|status| status.shown.messages + status.shown.dead_letters > 0).min_by_key(|it| &it.key);
+    Ok(next.map(|status| LogOffset::of_backlog(status, Position::default(), Position::default())))
 }
 
 /// A page of entries, and where the backup goes on. It begins with `None`.
@@ -71,6 +107,7 @@ pub(super) async fn export_entries(
     control: &Arc<Control>,
     offset: Option<LogOffset>,
     only: Option<&str>,
+    is_chosen: Choice<'_>,
 ) -> Answer<(Vec<BackupEntry>, Option<LogOffset>)> {
     if let Some(log) = offset.clone().filter(|log| log.from.messages < log.end.messages)
         && let Some(batch) = read(control, &log.partition, log.kind, log.from).await?
@@ -82,14 +119,15 @@ pub(super) async fn export_entries(
         let entries = Entries::from_iter(open.map(|(entry, _)| entry));
         let (tenant, partition, count) = (tenant.clone(), id.to_string(), entries.iter().count() as u64);
         let entry = BackupEntry::Queue(QueuedEntries { tenant, partition, log: log.kind, count, entries });
-        return Ok((vec![entry], Some(LogOffset { from, ..log })));
+        // A batch may go beyond the end, and a later round must not read that part again.
+        return Ok((vec![entry], Some(LogOffset { from, end: log.end.max(from), ..log })));
     }
     // A survey of all queues is costly, so it comes last.
     let own = offset.iter().flat_map(|log| {
         [log.partition.queue().into(), QueueSelector { tenant: Some(log.partition.tenant.clone()), name: None }]
     });
     for which in Vec::from_iter(own.chain([QueueSelector { tenant: only.map(str::to_owned), name: None }])) {
-        if let Some(next) = next_log(control, offset.as_ref(), which).await? {
+        if let Some(next) = next_log(control, offset.as_ref(), which, is_chosen).await? {
             return Ok((Vec::new(), Some(next)));
         }
     }
@@ -121,5 +159,25 @@ pub(super) async fn restore_entries(control: &Arc<Control>, queued: QueuedEntrie
     let id =
         PartitionId::parse(&partition).ok_or_else(|| Problem::invalid("partition", "there is no such partition"))?;
     bifro_core::tenant::check_name(&tenant).map_err(|problem| Problem::invalid("tenant", problem))?;
-    queues::restore(control, &PartitionKey { tenant, id }, log, &entries).await
+    let partition = PartitionKey { tenant, id };
+    queues::restore(control, &partition, log, &entries).await?;
+    queues::relayout::after_restore(control, &partition).await
+}
+
+/// The connectors that could send the messages of these entries: those of their tenants, those that they declare, and
+/// those that may be declared later for a restored backlog.
+pub(super) fn concerned_connectors(queues: &Queues, entries: &[BackupEntry]) -> Vec<QueueKey> {
+    let (catalog, tenants) = (queues.catalog(), BTreeSet::from_iter(entries.iter().filter_map(BackupEntry::tenant)));
+    let named = entries.iter().filter_map(|entry| match entry {
+        BackupEntry::Queue(QueuedEntries { tenant, partition, .. }) => {
+            let key = QueueKey { tenant: tenant.clone(), name: PartitionId::parse(partition)?.queue };
+            catalog.get(&key).is_none().then_some(key)
+        }
+        BackupEntry::Record { key, value, .. } => {
+            let (key, _) = QueueKey::parse(key)?;
+            Definition::deserialize(value).ok()?.connector().map(|_| key)
+        }
+        _ => None,
+    });
+    named.chain(connectors::connectors_of(queues, |tenant| tenants.contains(tenant))).collect()
 }

@@ -4,7 +4,7 @@ use super::Answer;
 use crate::api_keys::Permissions;
 use crate::queues::catalog::{BY_API, Catalog, withdrawal};
 use crate::queues::status::{self, Status, Survey, survey, survey_whole};
-use crate::queues::{self, Arrival, QueueKey, Queues, change};
+use crate::queues::{self, Arrival, QueueKey, Queues, change, relayout};
 use crate::{Control, replication};
 use bifro_access::directory::Record;
 use bifro_api_types::keys::{Principal, Role};
@@ -13,7 +13,10 @@ use bifro_api_types::request::{Paged, Paging};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_config::queues::{Definition, check_queue_name};
 use bifro_connect::ConfigError;
+use bifro_core::jobs::NEEDS_MAXIMUM_QOS_1;
 use bifro_core::queue::{LogKind, PartitionOp, PartitionOutcome, QueueSelector};
+use bifro_core::version::FeatureLevel;
+use bifro_events::clock;
 use std::sync::Arc;
 
 /// Queues and connectors that the API declares in a cluster, and that the keys of a tenant declare for it.
@@ -171,6 +174,13 @@ pub(super) async fn declare(
     if !control.accounts.has_disk() && control.peers.is_alone() {
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
+    let names_order = matches!(&definition, Definition::Queue(config) if config.keep_order.is_some());
+    if names_order && control.peers.level() < FeatureLevel::V0_6 {
+        return Err(Problem::conflict("this key needs release 0.6 on all nodes").at("keep_order"));
+    }
+    if control.queues.admits_no_worker(&key.tenant, &definition) {
+        return Err(Problem::conflict(NEEDS_MAXIMUM_QOS_1));
+    }
     let _turn = queues::admit(control, &key.tenant, &definition).await?;
     // A declaration takes over the backlog that is left under its name.
     let must_survey = who.tenant.is_some() || arrival.follows_freeze();
@@ -183,7 +193,9 @@ pub(super) async fn declare(
     }
     check_replacement(&control.queues, who, &key, &definition)?;
     found.map_or(Ok(()), |_| check_owner(&control.queues, who, &key))?;
-    let records = stamped(control, who, arrival, [Record::new(key.record(BY_API), &definition, None)])?;
+    let declaration = Record::new(key.record(BY_API), &definition, None);
+    let mark = relayout::mark_for(&control.queues, &declaration);
+    let records = stamped(control, who, arrival, mark.into_iter().chain([declaration]))?;
     let unanswered = send_stamped(control, records).await?;
     queues::establish(control, &key).await.map_err(|problem| Problem {
         detail: format!("the queue is declared, but does not get all its messages yet: {}", problem.detail),
@@ -273,6 +285,11 @@ pub(super) async fn delete(
         && problem.is_temporary()
     {
         return Err(problem);
+    }
+    // A new connector with this name has nothing from a restore.
+    let end_of_pause = control.directory.resumption(&key.tenant, &key.name, clock::now());
+    if !end_of_pause.is_empty() {
+        replication::write(control, end_of_pause).await?;
     }
     if !force {
         for op in [PartitionOp::Forget, PartitionOp::Prune] {

@@ -2,9 +2,11 @@
 //!
 //! A client whose rules have changed is disconnected, because its stored session and its will have copies of them.
 //! An absent client loses its places in groups, unless it has only gained rights. A will is dropped only if the client
-//! could not set it again.
+//! could not set it again. The same holds for a delayed message, except that it outlasts a new password.
 
 use super::Answer;
+use super::delayed_publishers::selection_of;
+use super::delayed_walk::walk_here;
 use crate::Control;
 use crate::calls::Call;
 use crate::logouts::{self, Login};
@@ -18,6 +20,7 @@ use bifro_api_types::{Changed, Problem};
 use bifro_broker::{ClientAction, ClientReport, Disconnection};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection};
 use bifro_core::client::{Client, ClientInfo};
+use bifro_core::delayed::{DelayedMessage, WaitingMessage};
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, WORK_TIMEOUT};
 use bifro_mqtt::reason::Reason;
 use futures_util::{StreamExt, stream};
@@ -168,15 +171,42 @@ async fn review(control: &Arc<Control>, auth: &AuthPlane, due: Due, undecided: &
     disconnect(control, &connected, &drifts).await?;
     connected.retain(|login| !drifts.contains_key(receipt(&login.client)));
 
-    undecided.extend(logouts::waiting(control, due).await?.into_iter().map(keyed));
+    undecided.extend(logouts::waiting(control, due.clone()).await?.into_iter().map(keyed));
     let drifts = compare(control, auth, undecided.values()).await?;
     let revoked = Vec::from_iter(undecided.iter().filter_map(|((receipt, _), login)| {
         let drift = drifts.get(receipt).filter(|drift| !matches!(drift, Drift::Same | Drift::Widened))?;
-        Some((login.client.clone(), *drift == Drift::Revoked || keeps_will(control, login, drift) == Some(false)))
+        Some((login.client.clone(), drift.ends_login() || keeps_will(control, login, drift) == Some(false)))
     }));
     logouts::write(control, &revoked).await?;
     undecided.retain(|(receipt, _), _| !drifts.contains_key(receipt));
     undecided.extend(connected.into_iter().map(keyed));
+    cancel_delayed(control, auth, due).await
+}
+
+/// Cancels the delayed messages in this node's ranges whose publishers have lost their right.
+async fn cancel_delayed(control: &Control, auth: &AuthPlane, due: Due) -> Answer<()> {
+    let mut publishers = HashMap::new();
+    let selection = selection_of(move |waiting| due.has_client(&waiting.delayed.client));
+    let note = |waiting: WaitingMessage| {
+        let client = waiting.delayed.client;
+        publishers.insert(receipt(&client).to_owned(), Login { client, will_topic: None });
+    };
+    walk_here(&control.local, selection, false, note).await?;
+    let mut drifts = compare(control, auth, publishers.values()).await?;
+    if drifts.len() < publishers.len() {
+        return Err(Problem::unavailable("the database has not answered"));
+    }
+    drifts.retain(|_, drift| matches!(drift, Drift::Narrowed(_) | Drift::Revoked));
+    if drifts.is_empty() {
+        return Ok(());
+    }
+    let (acl, mut count) = (control.state().events.acl(), 0);
+    let has_lost_right = selection_of(move |waiting| {
+        let DelayedMessage { client, message, .. } = &waiting.delayed;
+        drifts.get(receipt(client)).is_some_and(|drift| !drift.spares(&*acl, client, message.topic()))
+    });
+    walk_here(&control.local, has_lost_right, true, |_| count += 1).await?;
+    tracing::info!(count, "a refresh has cancelled the delayed messages of users that have lost their right");
     Ok(())
 }
 

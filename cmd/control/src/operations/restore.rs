@@ -2,13 +2,17 @@
 
 use super::Answer;
 use super::blobs::RestoredBlobs;
+use super::connection_backup::end_connections;
+use super::connectors::{connectors_of, pause_for_restore};
 use super::delayed_backup::restore_delayed;
 use super::entries::{check_ids, client_of, subscription_of};
-use super::queue_backup::{is_declaration, restore_entries, restored_declaration};
+use super::queue_backup::{concerned_connectors, is_declaration, restore_entries, restored_declaration};
 use super::retained::retain;
 use super::sessions::operate;
+use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::local::Local;
+use crate::queues::{self, QueueKey};
 use crate::selector::session_key;
 use crate::tasks::join_all;
 use crate::walk::{self, no_leader};
@@ -16,10 +20,10 @@ use crate::{Control, replication, usage, waivers};
 use bifro_access::accounts::{self, Key, Snapshot};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{PLANS, Record, SETTINGS, bans};
-use bifro_api_types::backup::{BLOBS_FORMAT, BackupEntry, FORMAT, RestoredPage};
+use bifro_api_types::backup::{BackupEntry, FORMAT, LATE_FORMAT, RestoreScope, RestoredPage};
 use bifro_api_types::clients::ClientName;
 use bifro_api_types::keys::Principal;
-use bifro_api_types::{Changed, Problem};
+use bifro_api_types::{Changed, Problem, Unanswered};
 use bifro_core::admin::{SessionOp, SessionOutcome};
 use bifro_core::ports::InboxMessage;
 use bifro_core::timing::api::LONG_CALL_TIMEOUT;
@@ -40,13 +44,21 @@ const KEY_BYTES_MAX: usize = 4_096;
 
 calls! { Import = "import_sessions" }
 
+pub async fn begin_restore(control: Arc<Control>, who: Principal, scope: RestoreScope) -> Answer<Changed> {
+    let only = who.checked_scope(scope.tenant)?;
+    let connectors = connectors_of(&control.queues, |tenant| only.as_deref().is_none_or(|only| only == tenant));
+    let count = connectors.len();
+    Ok(Changed::of(count, pause_for_restore(&control, connectors).await?))
+}
+
 pub async fn restore(control: Arc<Control>, _: Principal, page: RestoredPage) -> Answer<Changed> {
-    if !(FORMAT..=BLOBS_FORMAT).contains(&page.format) {
+    if !(FORMAT..=LATE_FORMAT).contains(&page.format) {
         return Err(Problem::invalid(
             "format",
-            format!("this release reads formats up to {BLOBS_FORMAT}: restore into a newer one"),
+            format!("this release reads formats up to {LATE_FORMAT}: restore into a newer one"),
         ));
     }
+    pause_for_restore(&control, concerned_connectors(&control.queues, &page.entries)).await?;
     let tenants = page.entries.iter().filter_map(BackupEntry::tenant).map(str::to_owned).collect();
     waivers::during(&control, tenants, restore_page(&control, page)).await
 }
@@ -86,7 +98,11 @@ async fn restoring(
             (session.clone(), SessionOp::Subscribe(all))
         }
         BackupEntry::Ended { session } => (session.clone(), SessionOp::End),
-        BackupEntry::Retained { .. } | BackupEntry::Queue(_) | BackupEntry::Delayed(_) | BackupEntry::Record { .. } => {
+        BackupEntry::Retained { .. }
+        | BackupEntry::Queue(_)
+        | BackupEntry::Delayed(_)
+        | BackupEntry::Connection(_)
+        | BackupEntry::Record { .. } => {
             return Ok(None);
         }
     }))
@@ -163,6 +179,7 @@ fn account_of(snapshot: &Snapshot, key: &str, value: &Value) -> Result<Option<ac
 async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Changed> {
     let (count, mut sessions, mut retained, mut records) = (page.entries.len(), Vec::new(), Vec::new(), Vec::new());
     let (snapshot, mut accounts, mut delayed) = (control.accounts.snapshot(), Vec::new(), Vec::new());
+    let mut connections = Vec::new();
     for (at, entry) in page.entries.into_iter().enumerate() {
         let within = |problem: Problem| problem.within(&format!("entries[{at}]"));
         match entry {
@@ -171,6 +188,7 @@ async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Chan
                 message::rebuild(&control.local.clock, &message).map_err(within)?,
             )),
             BackupEntry::Delayed(saved) => delayed.push(*saved),
+            BackupEntry::Connection(saved) => connections.push(*saved),
             BackupEntry::Queue(queued) => restore_entries(control, queued).await.map_err(within)?,
             BackupEntry::Record { key, value, .. } if is_declaration(&key) => {
                 records.push(restored_declaration(control, key, &value).await.map_err(within)?);
@@ -200,5 +218,15 @@ async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Chan
     if !delayed.is_empty() {
         restore_delayed(control, delayed).await?;
     }
-    Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { replication::write(control, records).await? }))
+    end_connections(control, &connections).await?;
+    Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { restore_records(control, records).await? }))
+}
+
+/// Returns when the queues among the records get messages, because a later page may publish some.
+async fn restore_records(control: &Arc<Control>, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
+    let declared = Vec::from_iter(records.iter().filter_map(|record| Some(QueueKey::parse(&record.key)?.0)));
+    let unanswered = replication::write(control, records).await?;
+    let outcomes = join_all(Vec::from_iter(declared.iter().map(|key| queues::establish(control, key)))).await;
+    // A node without a disk has no queues, and takes the rest of the backup.
+    outcomes.into_iter().filter_map(Result::err).find(Problem::is_temporary).map_or(Ok(unanswered), Err)
 }

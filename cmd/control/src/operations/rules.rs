@@ -1,6 +1,7 @@
 //! Access rules of tenants, roles and users, and the question what they allow.
 
 use super::Answer;
+use super::delayed_publishers::after_new_rules;
 use crate::Control;
 use crate::accounts::Writing;
 use crate::api_keys::Permissions;
@@ -61,7 +62,9 @@ pub async fn set_rules(control: Arc<Control>, who: Principal, new: NewRules) -> 
     }
     let writing = Writing::begin(&control, tenant).await?;
     let entry = writing.snapshot.stamp(key, &new.rules, clock::now());
-    Ok(RulesChanged { count, warnings, unanswered: writing.commit(vec![entry]).await? })
+    let unanswered = writing.commit(vec![entry]).await?;
+    warnings.extend(after_new_rules(&control, tenant).await);
+    Ok(RulesChanged { count, warnings, unanswered })
 }
 
 pub async fn delete_rules(control: Arc<Control>, who: Principal, query: RulesQuery) -> Answer<RulesChanged> {
@@ -77,7 +80,9 @@ pub async fn delete_rules(control: Arc<Control>, who: Principal, query: RulesQue
     let opens = shared_before > 0 && control.accounts.snapshot().summary(tenant).shared_lists == 0;
     let warning = "the tenant and its roles have no rules now. For users without their own rules, only acl.file and \
                    the platform's rules apply";
-    Ok(RulesChanged { count: 1, warnings: Vec::from_iter(opens.then(|| warning.to_owned())), unanswered })
+    let mut warnings = Vec::from_iter(opens.then(|| warning.to_owned()));
+    warnings.extend(after_new_rules(&control, tenant).await);
+    Ok(RulesChanged { count: 1, warnings, unanswered })
 }
 
 pub async fn check_access(control: Arc<Control>, who: Principal, query: AccessQuery) -> Answer<AccessDecision> {

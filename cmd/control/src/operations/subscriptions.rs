@@ -5,6 +5,7 @@ use super::clients::find_client;
 use super::sessions::{Op, Outcome, ambiguous, find_session, on_session, scan_range};
 use crate::calls::Call;
 use crate::locate::Located;
+use crate::queues::QueueKey;
 use crate::shards::Position;
 use crate::walk::{self, Found, Item, Over, PageRequest, Part};
 use crate::{Control, selector};
@@ -17,10 +18,11 @@ use bifro_api_types::{Changed, Page, Problem};
 use bifro_broker::{AdminCommand, ClientAction, ClientReport, SubscriptionChange, TenantPolicy};
 use bifro_core::admin::{self, SLICE_WORK};
 use bifro_core::client::Client;
+use bifro_core::jobs::{NEEDS_MAXIMUM_QOS_1, NEEDS_QOS_1};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::message::qos;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::topic::{ParsedFilter, TopicLimits, stored_form};
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits, WorkerFilter, stored_form};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,6 +54,14 @@ pub async fn subscribe(control: Arc<Control>, who: Principal, new: NewSubscripti
         ));
     }
     let qos = Some((qos(level)? as u8).min(settings.maximum_qos));
+    // A session without its client would store the subscription, and never get a job.
+    let names_queue = |worker: WorkerFilter<'_>| {
+        let key = QueueKey { tenant: name.tenant.clone(), name: worker.queue.to_owned() };
+        worker.topics.is_some() || control.queues.catalog().get(&key).is_some()
+    };
+    if qos == Some(0) && WorkerFilter::parse(stored_form(&filter)).is_some_and(names_queue) {
+        return Err(Problem::invalid("qos", if level == 0 { NEEDS_QOS_1 } else { NEEDS_MAXIMUM_QOS_1 }));
+    }
     change_subscription(&control, name, filter, qos).await
 }
 

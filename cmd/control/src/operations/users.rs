@@ -1,6 +1,7 @@
 //! Users: list, add, change, delete, import.
 
 use super::Answer;
+use super::delayed_publishers::{after_new_password, after_new_rules, cancel_of_users};
 use super::user_writer::{Change, generate, in_row, missing, write};
 use crate::api_keys::Permissions;
 use crate::costly::Costly;
@@ -88,8 +89,9 @@ pub async fn change_user(control: Arc<Control>, who: Principal, change: UserChan
 pub async fn delete_user(control: Arc<Control>, who: Principal, query: UserQuery) -> Answer<Changed> {
     let tenant = who.tenant(query.tenant)?;
     let mut unanswered = write(&control, &who, &tenant, Change::Delete(query.user.clone())).await?.unanswered;
+    let notice = cancel_of_users(&control, &tenant, [query.user.clone()].into()).await;
     unanswered.extend(deletion::erase_user(&control, tenant, query.user).await);
-    Ok(Changed::of(1, unanswered))
+    Ok(Changed { notice, ..Changed::of(1, unanswered) })
 }
 
 fn too_many() -> Problem {
@@ -181,11 +183,11 @@ pub async fn import_users(control: Arc<Control>, who: Principal, import: UserImp
     let salts = salts(&snapshot, tenant, rows.iter().filter(|row| dry_run && row.password_hash.is_none()));
     let notice =
         joined([notice(&control, tenant), about_file, rows.iter().find_map(|row| about_slash(tenant, &row.user))]);
-    Ok(UsersImported {
-        salts,
-        notice,
-        ..write(&control, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await?
-    })
+    let disabled =
+        rows.iter().filter(|row| !dry_run && row.disabled == Some(true)).map(|row| row.user.clone()).collect();
+    let imported = write(&control, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await?;
+    let notice = joined([notice, cancel_of_users(&control, tenant, disabled).await]);
+    Ok(UsersImported { salts, notice, ..imported })
 }
 
 /// Runs [`hashing::hash`] on another thread, if it is due.
@@ -218,8 +220,16 @@ async fn write_user(control: &Arc<Control>, who: &Principal, change: UserChange,
     let secret = (generate_secret || is_new && !has_password).then(|| generate(&mut row)).transpose()?;
     check_not_in_file(&control.local, who, tenant, name)?;
     let notice = joined([notice(control, tenant), about_slash(tenant, name).filter(|_| is_new)]);
-    let change = Change::One { row, keep_old, is_new };
+    let (has_roles, change) = (row.roles.is_some(), Change::One { row, keep_old, is_new });
     let unanswered = write(control, who, tenant, change).await?.unanswered;
+    let about_delayed = match disabled {
+        _ if is_new => None,
+        Some(true) => cancel_of_users(control, tenant, [name.clone()].into()).await,
+        _ if has_password || generate_secret => after_new_password(control, tenant, name).await,
+        _ if has_roles => after_new_rules(control, tenant).await,
+        _ => None,
+    };
+    let notice = joined([notice, about_delayed]);
     let login = if tenant == DEFAULT_TENANT && !name.contains('/') { name.clone() } else { format!("{tenant}/{name}") };
     Ok(UserChanged { login, secret, notice, unanswered })
 }

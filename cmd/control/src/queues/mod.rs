@@ -14,6 +14,7 @@ mod inlet;
 mod partitions;
 mod pools;
 mod readers;
+pub(super) mod relayout;
 mod replay;
 mod restore;
 pub mod status;
@@ -38,14 +39,17 @@ use bifro_access::auth::LoadError;
 use bifro_access::directory::{Directory, Record};
 use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
-use bifro_broker::{AdminCommand, QueueHooks};
+use bifro_broker::{AdminCommand, QueueHooks, TenantPolicy};
 use bifro_config::Loaded;
 use bifro_config::queues::Definition;
 use bifro_connect::Fault;
 use bifro_core::config::StoreDurability;
+use bifro_core::jobs::NEEDS_MAXIMUM_QOS_1;
 use bifro_core::queue::{LogKind, PRESENCE_PREFIX, QueueSelector};
 use bifro_core::ranges::Placement;
+use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::timing::api::{QUEUE_REST_MAX, SHARD_TIMEOUT};
+use bifro_core::version::FeatureLevel;
 use bifro_events::reports::Hooks;
 use bookmarks::Bookmarks;
 use catalog::Catalog;
@@ -138,6 +142,11 @@ impl Queues {
         if has_no_disk && loaded.queues.definitions().next().is_some() {
             return Err(LoadError::setting("store.durability", NEEDS_DISK));
         }
+        for (at, config) in loaded.queues.queue.iter().enumerate() {
+            if loaded.config.tenant(config.tenant.as_deref().unwrap_or(DEFAULT_TENANT)).settings.maximum_qos == 0 {
+                return Err(LoadError::setting(format!("queue[{at}]"), NEEDS_MAXIMUM_QOS_1));
+            }
+        }
         for (at, config) in loaded.queues.connector.iter().enumerate().filter(|_| loaded.config.roles.connector) {
             let unreadable = |fault: Fault| LoadError::setting(format!("connector[{at}]"), fault.to_string());
             bifro_connect::check_files(config).map_err(unreadable)?;
@@ -164,13 +173,18 @@ impl Queues {
         catalog.clone()
     }
 
+    /// Whether this is a queue for workers, and its tenant's clients cannot have QoS 1.
+    pub(super) fn admits_no_worker(&self, tenant: &str, definition: &Definition) -> bool {
+        definition.connector().is_none() && self.local.policies.policy(tenant).0.maximum_qos == 0
+    }
+
     /// The definition with its secrets, if this node may read the queue.
     pub(super) fn own_definition(&self, key: &QueueKey) -> Option<Definition> {
         let catalog = self.catalog();
         let declared = catalog.get(key).filter(|_| self.local.state.readiness.phase() != Phase::Draining)?;
         match &declared.definition {
             Definition::Connector(config) if config.paused || !self.runs_connectors => None,
-            Definition::Connector(_) if self.directory.missing_consent(&key.tenant, &key.name).is_some() => None,
+            Definition::Connector(_) if self.directory.awaits_resume(&key.tenant, &key.name) => None,
             Definition::Connector(_) if declared.declared_in == DeclaredIn::File => self.own_file(key),
             definition => Some(definition.clone()),
         }
@@ -225,7 +239,17 @@ fn presence_tenants(catalog: &Catalog) -> Option<BTreeSet<String>> {
 /// Makes this node's declarations equal to its file. Returns the queues of the file.
 async fn declare_file(control: &Arc<Control>) -> Arc<BTreeMap<QueueKey, Definition>> {
     let file = lock(&control.queues.file).clone();
-    let records = control.queues.catalog().differences(&control.local, &control.directory, &file);
+    let mut shared = (*file).clone();
+    // A node of 0.5 could not read the declaration, and would stop filling the queue.
+    if control.peers.level() < FeatureLevel::V0_6 {
+        for definition in shared.values_mut() {
+            if let Definition::Queue(config) = definition {
+                config.keep_order = None;
+            }
+        }
+    }
+    let mut records = control.queues.catalog().differences(&control.local, &control.directory, &shared);
+    records.extend(Vec::from_iter(records.iter().filter_map(|record| relayout::mark_for(&control.queues, record))));
     if !records.is_empty()
         && let Err(Problem { detail: problem, .. }) = write_declarations(control, records).await
     {
@@ -275,7 +299,8 @@ fn log_taken_names(catalog: &Catalog, file: &BTreeMap<QueueKey, Definition>) {
 async fn run_rounds(control: Arc<Control>) {
     let (mut file, mut known) = (Arc::default(), None);
     while control.state().readiness.phase() != Phase::Draining {
-        let now = Some((control.queues.catalog().digest, catalog::removed_nodes(&control.local)));
+        let now =
+            Some((control.queues.catalog().digest, catalog::removed_nodes(&control.local), control.peers.level()));
         let is_reloaded = !Arc::ptr_eq(&file, &lock(&control.queues.file));
         if known != now || is_reloaded {
             (known, file) = (now, declare_file(&control).await);
@@ -298,6 +323,7 @@ async fn round(control: &Arc<Control>) -> bool {
     control.queues.install_hooks(&catalog).await;
     let Ok(led) = Led::read(&control.queues, QueueSelector::default()).await else { return false };
     pools::run(control, &led).await;
+    relayout::run(control, &catalog, &led).await;
     workers::run(control).await;
     readers::run(control, &catalog, &led).await;
     let statuses = led.partitions.iter().map(|(key, report)| Status::of(&control.queues, &catalog, key, report));

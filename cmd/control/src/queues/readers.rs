@@ -8,7 +8,7 @@ use super::catalog::Catalog;
 use super::inlet::Publisher;
 use super::partitions::{Led, OnPartition, PartitionKey};
 use super::status::Condition;
-use super::workers;
+use super::{relayout, workers};
 use crate::calls::{Call, Member};
 use crate::local::Local;
 use crate::metrics::ApiMetrics;
@@ -39,8 +39,8 @@ const LETTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Shards for each thread that runs readers.
 const SHARDS_PER_THREAD: usize = 4;
 
-const PAUSED_IN_COPY: &str =
-    "this cluster is a copy: check the target, and run `bifroctl connector resume NAME --tenant TENANT`";
+const AWAITS_RESUME: &str = "its data comes from a restore or a copy: check the target, and run `bifroctl connector \
+                             resume NAME --tenant TENANT`";
 
 calls! { RunReader = "run_reader" }
 
@@ -114,6 +114,10 @@ impl Partition for Link {
                 _ => false,
             };
             let outcome = self.control.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
+            // A restore does not wait for the round that ends this reader.
+            if self.control.directory.awaits_resume(&self.partition.tenant, &self.partition.id.queue) {
+                return Some(PartitionOutcome::Fenced);
+            }
             if has_letters && matches!(outcome, Some(PartitionOutcome::Done(_))) {
                 self.log_dead_letter();
             }
@@ -280,8 +284,11 @@ async fn choose(
     let key = partition.queue();
     match catalog.get(&key).map(|declared| declared.definition.connector()) {
         Some(Some(connector)) if connector.paused => return Condition::idle(QueueState::Paused, None),
-        Some(Some(_)) if control.directory.missing_consent(&key.tenant, &key.name).is_some() => {
-            return Condition::idle(QueueState::Paused, Some(PAUSED_IN_COPY.to_owned()));
+        Some(Some(_)) if control.directory.awaits_resume(&key.tenant, &key.name) => {
+            return Condition::idle(QueueState::Paused, Some(AWAITS_RESUME.to_owned()));
+        }
+        Some(_) if relayout::is_waiting(&control.queues, catalog, partition) => {
+            return Condition::idle(QueueState::Waiting, Some(relayout::WAITING.to_owned()));
         }
         Some(Some(_)) => {}
         Some(None) => return workers::condition(&control.queues, partition),

@@ -2,7 +2,6 @@
 
 use super::catalog::{Catalog, Declared};
 use super::partitions::{Led, PartitionKey};
-use super::workers::QOS_0;
 use super::{QueueKey, Queues};
 use crate::calls::Call;
 use crate::walk::{RETRY_PAUSE, no_leader};
@@ -13,6 +12,7 @@ use bifro_api_types::{Problem, Timestamp, Unanswered};
 use bifro_broker::TenantPolicy;
 use bifro_connect::Findings;
 use bifro_core::ids::NodeId;
+use bifro_core::jobs::NEEDS_MAXIMUM_QOS_1;
 use bifro_core::queue::{PartitionReport, Position, QueueSelector, Terms};
 use bifro_core::timing::FAILOVER;
 use bifro_mqtt::topic::filter_matches;
@@ -65,6 +65,12 @@ pub struct Status {
     pub room: u64,
     #[serde(default)]
     findings: Option<Findings>,
+    /// Its connector is paused by a restore or in a copy.
+    #[serde(default)]
+    pub awaits_resume: bool,
+    /// It has filters, and so takes messages.
+    #[serde(default)]
+    pub(super) is_open: bool,
 }
 
 /// Divides the queue's bound in proportion to the backlogs, so that the fullest partition is as full as the queue.
@@ -108,6 +114,9 @@ impl Status {
             revision,
             room: report.room,
             findings,
+            is_open: !report.terms.filters.is_empty(),
+            awaits_resume: catalog.get(&key.queue()).is_some_and(|it| it.definition.connector().is_some())
+                && queues.directory.awaits_resume(&key.tenant, &key.id.queue),
         }
     }
 
@@ -119,6 +128,7 @@ impl Status {
     pub(crate) fn trouble(&self) -> Option<TroubledQueue> {
         let trouble = match self.shown.state {
             QueueState::Held => QueueTrouble::Held,
+            _ if self.awaits_resume => QueueTrouble::Held,
             _ if self.shown.bytes > self.shown.bytes_max / 10 * 9 => QueueTrouble::NearlyFull,
             QueueState::Retrying if self.lag_ms() >= STALLED_AFTER_MS => QueueTrouble::Stalled,
             _ => return None,
@@ -153,7 +163,7 @@ pub(crate) struct Survey {
     pub(crate) queues: BTreeMap<QueueKey, Vec<Status>>,
     pub(crate) unanswered: Vec<Unanswered>,
     /// Every range has answered, so no partition is missing.
-    is_whole: bool,
+    pub(super) is_whole: bool,
 }
 
 pub(crate) async fn survey(control: &Arc<Control>, which: QueueSelector) -> Survey {
@@ -216,7 +226,8 @@ fn full_windows(queues: &Queues, declared: &Declared, queue: &Queue) -> Option<S
     let setting = if send_maximum < jobs { "the tenant's send_maximum" } else { "jobs_per_worker" };
     (queue.workers > 0 && is_behind && queue.lag_ms >= BEHIND_AFTER_MS).then(|| {
         format!(
-            "jobs wait, and a worker gets at most {} at once: add workers, or raise {setting} if they answer in batches",
+            "jobs wait, and a worker gets at most {} at once, and only one of each key: add workers or keys, set \
+             keep_order = false, or raise {setting} if they answer in batches",
             jobs.min(send_maximum)
         )
     })
@@ -231,7 +242,7 @@ pub fn show(queues: &Queues, key: &QueueKey, partitions: &[Status], unanswered: 
     let ((state, problem), workers) = (worst.unwrap_or_default(), queues.workers.of(key));
     let warnings = [
         (declared.is_none(), UNDECLARED),
-        (workers.has_qos_0, QOS_0),
+        (declared.is_some_and(|it| queues.admits_no_worker(&key.tenant, &it.definition)), NEEDS_MAXIMUM_QOS_1),
         (catalog.queues.get(key).is_some_and(|known| known.is_disputed), DISPUTED),
     ];
     let problem = problem.or_else(|| warnings.iter().find(|(applies, _)| *applies).map(|it| it.1.to_owned()));
@@ -264,7 +275,7 @@ pub fn show(queues: &Queues, key: &QueueKey, partitions: &[Status], unanswered: 
         left_out: sum(|partition| partition.left_out),
         kept: sum(|partition| partition.kept),
         kept_bytes: sum(|partition| partition.kept_bytes),
-        workers: workers.count,
+        workers,
         partitions: shown.clone().cloned().collect(),
         unanswered: unanswered.to_vec(),
     };

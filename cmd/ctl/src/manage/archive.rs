@@ -4,7 +4,9 @@
 //! show.
 
 use crate::error::CtlError;
-use bifro_api_types::backup::{BAN_RECORDS, KEY_RECORDS, RULE_RECORDS, RestoredPage, USAGE_RECORDS, USER_RECORDS};
+use bifro_api_types::backup::{
+    BAN_RECORDS, KEY_RECORDS, LATE_FORMAT, RULE_RECORDS, RestoredPage, USAGE_RECORDS, USER_RECORDS,
+};
 use bifro_core::ids::hex;
 use ring::digest::{Context, SHA256};
 use serde::de::IgnoredAny;
@@ -16,8 +18,10 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
-/// The format that this release reads and writes. The entries have their own number.
-const FORMAT: u32 = 1;
+/// The formats of the file. The entries have their own number.
+const FORMAT_IN_ORDER: u32 = 1;
+/// A restore must put some entries off, which release 0.5 would not do.
+const FORMAT: u32 = 2;
 /// Bytes of a line at most: a page with the largest message.
 const LINE_BYTES_MAX: u64 = 1 << 30;
 
@@ -42,6 +46,7 @@ struct Header {
     format: u32,
     began_at: String,
     tenant: Option<String>,
+    cluster: Option<String>,
 }
 
 fn chain(before: &str, data: &RawValue) -> String {
@@ -58,11 +63,15 @@ pub(super) struct Contents {
     /// The only tenant in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) tenant: Option<String>,
+    /// Which cluster it is of. Releases before 0.6 do not say that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) cluster: Option<String>,
     sessions: usize,
     subscriptions: usize,
     queued: usize,
     retained: usize,
     delayed: usize,
+    connections: usize,
     settings: usize,
     bans: usize,
     pub(super) keys: usize,
@@ -74,6 +83,10 @@ pub(super) struct Contents {
 impl Contents {
     pub(super) const fn has_restrictions(&self) -> bool {
         self.rule_lists + self.bans > 0
+    }
+
+    pub(super) const fn has_late_entries(&self) -> bool {
+        self.delayed + self.connections + self.keys > 0
     }
 
     /// The last line of the file. As in release 0.2, all records but bans and keys count as settings there.
@@ -97,6 +110,7 @@ impl Contents {
             Retained(IgnoredAny),
             Queue { count: usize },
             Delayed(IgnoredAny),
+            Connection(IgnoredAny),
             Record { key: String },
         }
         #[derive(Deserialize)]
@@ -111,6 +125,7 @@ impl Contents {
                 Counted::Ended(_) => self.sessions = self.sessions.saturating_sub(1),
                 Counted::Queue { count } => self.queued += count,
                 Counted::Delayed(_) => self.delayed += 1,
+                Counted::Connection(_) => self.connections += 1,
                 Counted::Retained(_) => self.retained += 1,
                 Counted::Record { key } if key.starts_with(KEY_RECORDS) => self.keys += 1,
                 Counted::Record { key } if key.starts_with(BAN_RECORDS) => self.bans += 1,
@@ -136,6 +151,9 @@ impl fmt::Display for Contents {
         if self.delayed > 0 {
             write!(f, "{} delayed messages, ", self.delayed)?;
         }
+        if self.connections > 0 {
+            write!(f, "{} connections, ", self.connections)?;
+        }
         write!(f, "{settings} settings, {bans} bans, {keys} keys")?;
         match (self.users, self.rule_lists) {
             (0, 0) => Ok(()),
@@ -151,10 +169,17 @@ pub(super) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(super) fn begin(to: W, Contents { began_at, tenant, .. }: &Contents) -> io::Result<Self> {
+    /// `page_format` is that of the first page.
+    pub(super) fn begin(
+        to: W,
+        Contents { began_at, tenant, cluster, .. }: &Contents,
+        page_format: u32,
+    ) -> io::Result<Self> {
         let mut writer = Self { to, checksum: String::new() };
-        let mut header = json!({ "format": FORMAT, "began_at": began_at });
+        let format = if page_format < LATE_FORMAT { FORMAT_IN_ORDER } else { FORMAT };
+        let mut header = json!({ "format": format, "began_at": began_at });
         tenant.iter().for_each(|tenant| header["tenant"] = json!(tenant));
+        cluster.iter().for_each(|cluster| header["cluster"] = json!(cluster));
         writer.line(Kind::BifroUringBackup, &header.to_string())?;
         Ok(writer)
     }
@@ -175,6 +200,13 @@ impl<W: Write> Writer<W> {
         line.push(b'\n');
         self.to.write_all(&line)
     }
+}
+
+/// The cluster of a backup. `None` if its first line does not name one, or cannot be read.
+pub(super) fn cluster_of(file: &Path) -> Option<String> {
+    let mut line = String::new();
+    BufReader::new(File::open(file).ok()?).take(LINE_BYTES_MAX).read_line(&mut line).ok()?;
+    serde_json::from_str::<Header>(serde_json::from_str::<Line<'_>>(&line).ok()?.data.get()).ok()?.cluster
 }
 
 /// Reads a page again that [`read`] has checked.
@@ -216,13 +248,13 @@ pub(super) fn read(
         })?;
         if kind == Kind::BifroUringBackup {
             let header: Header = serde_json::from_str(data.get()).map_err(|_| damaged())?;
-            if header.format != FORMAT {
+            if !(FORMAT_IN_ORDER..=FORMAT).contains(&header.format) {
                 return Err(refuse(&format!(
-                    "it has format {}, and this bifroctl reads {FORMAT}: use a newer one",
+                    "it has format {}, and this bifroctl reads up to {FORMAT}: use a newer one",
                     header.format
                 )));
             }
-            (contents.began_at, contents.tenant) = (header.began_at, header.tenant);
+            (contents.began_at, contents.tenant, contents.cluster) = (header.began_at, header.tenant, header.cluster);
         }
         checksum = chain(&checksum, data);
         match kind {
@@ -251,7 +283,7 @@ mod tests {
     #[test]
     fn any_change_and_any_cut_is_found_and_named_by_its_line() {
         let (mut file, mut contents) = (Vec::new(), Contents { began_at: "then".to_owned(), ..Contents::default() });
-        let mut writer = Writer::begin(&mut file, &contents).expect("memory");
+        let mut writer = Writer::begin(&mut file, &contents, LATE_FORMAT).expect("memory");
         for page in [r#"{"entries":[{"session":{}}]}"#, r#"{"entries":[{"record":{"key":"ban/x"}}]}"#] {
             writer.page(page).expect("memory");
             contents.count(page).expect("a page");
@@ -271,7 +303,7 @@ mod tests {
             (lines[..3].concat(), "f:4: the backup ends too early"),
             (file[..file.len() - 9].to_owned(), "f:4: the backup ends too early"),
             (file.repeat(2), "f:4: the backup ends here"),
-            (file.replace("\"format\":1", "\"format\":2"), "f:1: it has format 2"),
+            (file.replace("\"format\":2", "\"format\":3"), "f:1: it has format 3"),
             (String::new(), "f:1: the backup is empty"),
             ("{}".to_owned(), "f:1: this file was not written"),
         ] {

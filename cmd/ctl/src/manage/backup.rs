@@ -9,14 +9,16 @@ use crate::endpoint::{Admin, Endpoint};
 use crate::error::CtlError;
 use crate::progress::Progress;
 use bifro_api_types::backup::{
-    BAN_RECORDS, BLOBS_FORMAT, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, VerifiedBackup, route,
+    BAN_RECORDS, BLOBS_FORMAT, BackupEntry, BackupQuery, RULE_RECORDS, RestoreScope, RestoredPage, VerifiedBackup,
+    route,
 };
+use bifro_api_types::connectors::route::ListConnectors;
+use bifro_api_types::delayed::DelayedQuery;
 use bifro_api_types::delayed::route::ListDelayed;
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::queues::QueuesQuery;
 use bifro_api_types::queues::route::ListQueues;
 use bifro_api_types::request::{Body, Nothing, Query};
-use bifro_api_types::retained::FilterQuery;
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::tenants::route::{Overview, ShowTenant};
 use clap::Args;
@@ -38,7 +40,7 @@ use std::time::SystemTime;
 pub(crate) struct BackupArgs {
     /// The file to write; `-` for standard output. It holds payloads, and the hashes of passwords and API keys.
     file: PathBuf,
-    /// Replace an existing file, once the new backup is complete.
+    /// Replace an existing file, once the new backup is complete. A backup of another cluster is never replaced.
     #[arg(long)]
     force: bool,
 }
@@ -47,7 +49,8 @@ pub(crate) struct BackupArgs {
 pub(crate) struct ClusterBackupArgs {
     #[command(flatten)]
     to: BackupArgs,
-    /// FILE is a directory: add a backup to it, verify that, record it in the cluster, and keep only the newest N.
+    /// FILE is a directory: add a backup to it, verify that, record it in the cluster, and keep only the cluster's
+    /// newest N.
     #[arg(long, value_name = "N", conflicts_with = "force")]
     keep: Option<NonZeroUsize>,
 }
@@ -87,10 +90,11 @@ impl BackupArgs {
     pub(super) fn save(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Contents, CtlError> {
         // A wrong address or key is reported at once. The pages are complete or fail, whatever this answer lacks.
         shell.endpoint.send(Whoami, &Query(Nothing {}))?;
+        let first = FirstPage::read(shell, tenant)?;
         let (Self { file, force }, Console { output, notes, .. }) = (self, &mut *shell.console);
         let mut progress = Progress::new(*notes);
         if file.as_os_str() == "-" {
-            let contents = copy(shell.endpoint, tenant, &mut progress, output, &CtlError::Output)?;
+            let contents = copy(shell.endpoint, &first, tenant, &mut progress, output, &CtlError::Output)?;
             progress.note(&format!("saved: {contents}"));
             return Ok(contents);
         }
@@ -100,20 +104,44 @@ impl BackupArgs {
                 file.display()
             )));
         }
+        if archive::cluster_of(file).is_some_and(|cluster| first.cluster != Some(cluster)) {
+            return Err(CtlError::Usage(format!(
+                "{}: this is a backup of another cluster, or of this one before it lost its data: remove the file if \
+                 you no longer need it",
+                file.display()
+            )));
+        }
         let partial = file.with_added_extension(format!("partial-{}", std::process::id()));
         let unwritable = |error| CtlError::file(file, "write it")(error);
         remove_at_signal(partial.clone()).map_err(unwritable)?;
         let mut written =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(unwritable)?;
-        let saved = copy(shell.endpoint, tenant, &mut progress, &mut written, &unwritable).and_then(|contents| {
-            let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            written.sync_all().map_err(unwritable)?;
-            Stored::of(&partial).verify()?;
-            let durable = fs::rename(&partial, file).and_then(|()| File::open(directory)?.sync_all());
-            durable.map(|()| contents).map_err(unwritable)
-        });
+        let saved =
+            copy(shell.endpoint, &first, tenant, &mut progress, &mut written, &unwritable).and_then(|contents| {
+                let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+                written.sync_all().map_err(unwritable)?;
+                Stored::of(&partial).verify()?;
+                let durable = fs::rename(&partial, file).and_then(|()| File::open(directory)?.sync_all());
+                durable.map(|()| contents).map_err(unwritable)
+            });
         let contents = saved.inspect_err(|_| drop(fs::remove_file(&partial)))?;
         shell.report(&contents, &format!("saved: {contents}")).map(|()| contents)
+    }
+}
+
+/// What the first page says about the whole backup.
+#[derive(Deserialize)]
+struct FirstPage {
+    format: u32,
+    cluster: Option<String>,
+}
+
+impl FirstPage {
+    fn read(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Self, CtlError> {
+        let query = Query(BackupQuery { cursor: None, tenant: tenant.map(str::to_owned), blobs: None });
+        let answer =
+            persist(&mut Progress::new(shell.console.notes), || shell.endpoint.send(route::ReadBackup, &query))?;
+        shell.parse(&answer)
     }
 }
 
@@ -131,6 +159,7 @@ fn remove_at_signal(path: PathBuf) -> io::Result<()> {
 
 fn copy(
     endpoint: &Endpoint,
+    first: &FirstPage,
     tenant: Option<&str>,
     progress: &mut Progress<'_>,
     to: &mut dyn Write,
@@ -139,6 +168,7 @@ fn copy(
     #[derive(Deserialize)]
     // The entries are kept as they are, so that fields of a newer node are saved too.
     struct Page<'a> {
+        cluster: Option<String>,
         format: u32,
         #[serde(borrow)]
         entries: &'a RawValue,
@@ -147,7 +177,8 @@ fn copy(
     let mut contents = Contents::default();
     contents.began_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     contents.tenant = tenant.map(str::to_owned);
-    let (mut writer, mut cursor) = (Writer::begin(to, &contents).map_err(unwritable)?, None);
+    contents.cluster.clone_from(&first.cluster);
+    let (mut writer, mut cursor) = (Writer::begin(to, &contents, first.format).map_err(unwritable)?, None);
     let (mut blobs, mut saved) = (Some(true), SavedBlobs::default());
     loop {
         let query = Query(BackupQuery { cursor: cursor.clone(), tenant: contents.tenant.clone(), blobs });
@@ -159,7 +190,10 @@ fn copy(
         let unreadable = |error| {
             endpoint.fault(format!("its backup is not understood ({error}): is this bifroctl older than the node?"))
         };
-        let Page { format, entries, next_cursor } = serde_json::from_str(&answer).map_err(unreadable)?;
+        let Page { cluster, format, entries, next_cursor } = serde_json::from_str(&answer).map_err(unreadable)?;
+        if cluster.is_some() && first.cluster.is_some() && cluster != first.cluster {
+            return Err(endpoint.fault("it has become another cluster during the backup".to_owned()));
+        }
         let mut write = |page: &str| {
             contents.count(page).map_err(unreadable)?;
             writer.page(page).map_err(unwritable)
@@ -200,7 +234,7 @@ impl Stored {
         if file.as_os_str() == "-" {
             Self::copy(STANDARD_INPUT.to_owned(), input)
         } else if file.is_dir() {
-            Ok(Self::of(&series::newest(file)?))
+            Ok(Self::of(&series::newest_of_only_cluster(file)?))
         } else if file.is_file() {
             Ok(Self::of(file))
         } else {
@@ -262,16 +296,30 @@ impl RestoreArgs {
         shell.unanswered.clear();
         let mut progress = Progress::new(shell.console.notes);
         progress.note(&format!("restoring the backup of {}: {whole}", super::printable(&whole.began_at)));
-        // Restrictions come first, so that an import that stops leaves no data without its rules.
-        let passes: &[bool] = if whole.has_restrictions() { &[true, false] } else { &[false] };
-        let restored = passes.iter().try_for_each(|&restrictions| {
-            Self::send(&stored, shell.endpoint, &mut progress, |entry| is_restriction(entry) == restrictions)
+        let scope = Body(RestoreScope { tenant: whole.tenant.clone() });
+        let pauses = match persist(&mut progress, || shell.endpoint.send(route::BeginRestore, &scope)) {
+            Err(CtlError::Problem { status: 404, .. }) => {
+                progress.note("the node runs an older release, which does not pause connectors");
+                false
+            }
+            outcome => outcome.map(|_| true)?,
+        };
+        let passes = [
+            (Pass::Restrictions, whole.has_restrictions()),
+            (Pass::Data, true),
+            (Pass::Late, whole.has_late_entries()),
+        ];
+        let restored = passes.into_iter().filter(|(_, is_needed)| *is_needed).try_for_each(|(pass, _)| {
+            Self::send(&stored, shell.endpoint, &mut progress, |entry| Pass::of(entry) == pass)
         });
         let contents = restored.map(|()| whole).inspect_err(|_| {
             progress.note("the restore is incomplete: remove the cause, and run it again with --force")
         })?;
         if contents.keys > 0 {
             progress.note("the API keys of the backup are in force now");
+        }
+        if pauses {
+            note_paused(shell, contents.tenant.as_deref());
         }
         if let Some(tenant) = &contents.tenant {
             super::plans::warn_if_missing(shell, tenant)?;
@@ -302,8 +350,38 @@ impl RestoreArgs {
     }
 }
 
-fn is_restriction(entry: &BackupEntry) -> bool {
-    matches!(entry, BackupEntry::Record { key, .. } if key.starts_with(RULE_RECORDS) || key.starts_with(BAN_RECORDS))
+/// A restore reads the backup once for each of these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pass {
+    /// Rules and bans come first, so that an import that stops leaves no data without them.
+    Restrictions,
+    Data,
+    /// See [`BackupEntry::is_late`].
+    Late,
+}
+
+impl Pass {
+    fn of(entry: &BackupEntry) -> Self {
+        match entry {
+            BackupEntry::Record { key, .. } if key.starts_with(RULE_RECORDS) || key.starts_with(BAN_RECORDS) => {
+                Self::Restrictions
+            }
+            entry if entry.is_late() => Self::Late,
+            _ => Self::Data,
+        }
+    }
+}
+
+/// Says how to resume connectors, unless there are surely none. The restored keys may forbid the question.
+fn note_paused(shell: &mut Shell<'_, '_>, tenant: Option<&str>) {
+    let query = QueuesQuery { tenant: tenant.map(str::to_owned) };
+    if !shell.select(ListConnectors, query, 1, |it| it.awaits_resume).is_ok_and(|paused| paused.is_empty()) {
+        let scope = tenant.map_or_default(|tenant| format!(" --tenant {tenant:?}"));
+        shell.note(&super::printable(&format!(
+            "connectors are paused, because their targets may be those of production. Check them with `bifroctl \
+             connector list`, and then run `bifroctl connector resume --all{scope}`"
+        )));
+    }
 }
 
 /// A node whose release has no such route has no such items.
@@ -320,7 +398,7 @@ fn first_filled_queue(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result
 }
 
 pub(super) fn has_delayed(shell: &mut Shell<'_, '_>, tenant: &str) -> Result<bool, CtlError> {
-    let query = FilterQuery { tenant: Some(tenant.to_owned()), filter: None };
+    let query = DelayedQuery { tenant: Some(tenant.to_owned()), filter: None, user: None };
     Ok(first(shell.select(ListDelayed, query, 1, |_| true))?.is_some())
 }
 

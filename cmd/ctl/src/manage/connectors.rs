@@ -6,7 +6,7 @@ use super::{Done, Shell};
 use crate::error::CtlError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, TrialResult, route};
+use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, Resumption, TrialResult, route};
 use bifro_api_types::messages::{MessageProperties, NewMessage};
 use bifro_api_types::queues::{QueueName, QueuesQuery};
 use bifro_api_types::request::{Body, Query};
@@ -60,8 +60,15 @@ enum ConnectorCommand {
     Test(Trial),
     /// Stop delivery. Messages collect in the queue.
     Pause(Name),
-    /// End a pause.
-    Resume(Name),
+    /// End a pause, also that after a restore or in a copy of a cluster.
+    Resume {
+        /// The connector.
+        #[arg(required_unless_present = "all")]
+        name: Option<String>,
+        /// All connectors that are paused by a restore or in a copy. Without --tenant, in all tenants.
+        #[arg(long, conflicts_with = "name")]
+        all: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -102,7 +109,10 @@ impl ConnectorArgs {
             }
             ConnectorCommand::Test(trial) => self.test(shell, trial),
             ConnectorCommand::Pause(Name { name }) => self.set_paused(shell, name, true),
-            ConnectorCommand::Resume(Name { name }) => self.set_paused(shell, name, false),
+            ConnectorCommand::Resume { name: Some(name), .. } => self.set_paused(shell, name, false),
+            ConnectorCommand::Resume { name: None, .. } => {
+                shell.change(route::ResumeConnectors, Body(Resumption { tenant, name: None }), "connectors resumed")
+            }
         }
     }
 
@@ -126,14 +136,23 @@ impl ConnectorArgs {
         let count = configs.len();
         for (done, config) in configs.into_iter().enumerate() {
             let stopped = format!("stopped at {:?}; connectors set before it: {done}", config.name);
-            shell.call(route::SetConnector, Body(config)).inspect_err(|_| shell.note(&stopped))?;
+            let changed = shell.call(route::SetConnector, Body(config)).inspect_err(|_| shell.note(&stopped))?;
+            changed.notice.iter().for_each(|notice| shell.note(&printable(notice)));
         }
         shell.report(&json!({ "count": count }), &format!("connectors set: {count}"))
     }
 
     /// Secrets go back as they were shown, and so they keep their values.
     fn set_paused(&self, shell: &mut Shell<'_, '_>, name: &str, paused: bool) -> Done {
-        let config = ConnectorConfig { paused, ..shell.call(route::ShowConnector, Query(self.named(name)))?.config };
+        let Connector { config, awaits_resume, .. } = shell.call(route::ShowConnector, Query(self.named(name)))?;
+        if awaits_resume && !paused {
+            let which = Body(Resumption { tenant: self.tenant.clone(), name: Some(name.to_owned()) });
+            if !config.paused {
+                return shell.change(route::ResumeConnectors, which, "connectors resumed");
+            }
+            shell.call(route::ResumeConnectors, which)?;
+        }
+        let config = ConnectorConfig { paused, ..config };
         shell.change(route::SetConnector, Body(config), if paused { "connectors paused" } else { "connectors resumed" })
     }
 

@@ -4,9 +4,8 @@ use super::messages::delete_matching;
 use super::text::Column;
 use super::{Done, Shell, refuse_flag};
 use crate::error::CtlError;
-use bifro_api_types::delayed::{Delayed, IdQuery, route};
+use bifro_api_types::delayed::{CancelQuery, Delayed, DelayedQuery, IdQuery, route};
 use bifro_api_types::request::Query;
-use bifro_api_types::retained::{DeleteQuery, FilterQuery};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -17,6 +16,7 @@ const COLUMNS: &[Column<Delayed>] = &[
     ("QOS", |row| json!(row.message.qos)),
     ("BYTES", |row| json!(row.message.payload_bytes)),
     ("CLIENT", |row| json!(row.client_id)),
+    ("USER", |row| json!(row.user)),
     ("PAYLOAD", |row| json!(row.message.payload)),
 ];
 
@@ -30,6 +30,9 @@ pub(crate) struct DelayedArgs {
     /// Only topics that this filter matches. Leave out `$delayed/SECONDS/`.
     #[arg(long, global = true)]
     filter: Option<String>,
+    /// Only messages that this user has published.
+    #[arg(long, global = true)]
+    user: Option<String>,
     /// Stop after so many.
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
@@ -37,11 +40,11 @@ pub(crate) struct DelayedArgs {
 
 #[derive(Debug, Subcommand)]
 enum DelayedCommand {
-    /// Cancel one message, or with --filter all that match.
+    /// Cancel one message, or with --filter or --user all that match.
     Cancel {
         /// The id from the list.
         id: Option<String>,
-        /// With --filter: cancel them. Without this they are only counted.
+        /// With --filter or --user: cancel them. Without this they are only counted.
         #[arg(long)]
         yes: bool,
     },
@@ -51,16 +54,18 @@ impl DelayedArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
         let (tenant, limit) = (self.tenant.clone(), self.limit);
         refuse_flag("limit", self.command.is_some() && limit.is_some())?;
-        match (&self.command, self.filter.clone()) {
-            (None, filter) => shell.list(route::ListDelayed, FilterQuery { tenant, filter }, limit, COLUMNS),
-            (Some(DelayedCommand::Cancel { id: Some(id), .. }), None) => {
+        let (filter, user) = (self.filter.clone(), self.user.clone());
+        match (&self.command, filter.is_some() || user.is_some()) {
+            (None, _) => shell.list(route::ListDelayed, DelayedQuery { tenant, filter, user }, limit, COLUMNS),
+            (Some(DelayedCommand::Cancel { id: Some(id), .. }), false) => {
                 shell.change(route::CancelDelayed, Query(IdQuery { tenant, id: id.clone() }), "messages cancelled")
             }
-            (Some(DelayedCommand::Cancel { id: None, yes }), Some(filter)) => {
-                let query = DeleteQuery { tenant, filter, dry_run: Some(!yes), cursor: None };
-                delete_matching(shell, route::CancelMatching, &query, "cancelled")
+            (Some(DelayedCommand::Cancel { id: None, yes }), true) => {
+                let query = CancelQuery { tenant, filter, user, dry_run: Some(!yes), cursor: None };
+                let at_cursor = |cursor| Query(CancelQuery { cursor, ..query.clone() });
+                delete_matching(shell, route::CancelMatching, at_cursor, "cancelled")
             }
-            _ => Err(CtlError::Usage("give an id, or --filter instead".to_owned())),
+            _ => Err(CtlError::Usage("give an id, or --filter or --user instead".to_owned())),
         }
     }
 }

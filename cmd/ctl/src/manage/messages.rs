@@ -199,7 +199,9 @@ impl RetainedArgs {
             (Some(RetainedCommand::Delete { topic: None, yes }), Some(filter)) => delete_matching(
                 shell,
                 route::DeleteMatching,
-                &DeleteQuery { tenant: tenant.clone(), filter, dry_run: Some(!yes), cursor: None },
+                |cursor| {
+                    Query(DeleteQuery { tenant: tenant.clone(), filter: filter.clone(), dry_run: Some(!yes), cursor })
+                },
                 "deleted",
             ),
             _ => Err(CtlError::Usage("give a topic; or, to list or delete, --filter instead".to_owned())),
@@ -219,13 +221,18 @@ pub(super) fn print_payload(shell: &mut Shell<'_, '_>, answer: &impl serde::Seri
 }
 
 /// `done` says what happens to the messages.
-pub(super) fn delete_matching<E>(shell: &mut Shell<'_, '_>, route: E, query: &DeleteQuery, done: &str) -> Done
+pub(super) fn delete_matching<E>(
+    shell: &mut Shell<'_, '_>,
+    route: E,
+    at_cursor: impl Fn(Option<String>) -> E::Request,
+    done: &str,
+) -> Done
 where
-    E: Endpoint<Request = Query<DeleteQuery>, Answer = Deleted>,
+    E: Endpoint<Answer = Deleted>,
 {
-    let mut sum = shell.call(route, Query(query.clone()))?;
+    let mut sum = shell.call(route, at_cursor(None))?;
     while let cursor @ Some(_) = sum.next_cursor.take() {
-        let part = shell.call(route, Query(DeleteQuery { cursor, ..query.clone() }))?;
+        let part = shell.call(route, at_cursor(cursor))?;
         (sum.count, sum.next_cursor) = (sum.count + part.count, part.next_cursor);
     }
     if !sum.dry_run {

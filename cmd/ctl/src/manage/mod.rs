@@ -215,7 +215,9 @@ impl Shell<'_, '_> {
     /// Makes a change, and prints `what` was done to how many.
     fn change<E: Route<Answer = Changed>>(&mut self, route: E, request: E::Request, what: &str) -> Done {
         let answer = self.call(route, request)?;
-        self.report(&answer, &format!("{what}: {}", answer.count))
+        self.report(&answer, &format!("{what}: {}", answer.count))?;
+        answer.notice.iter().for_each(|notice| self.note(&printable(notice)));
+        Ok(())
     }
 
     /// Reads a list page by page, until it has `enough` items that are wanted.

@@ -146,6 +146,9 @@ struct Keys {
     /// The most jobs that a worker has at once. Default: 64, or fewer if they prove too many.
     #[arg(long, value_name = "N")]
     jobs_per_worker: Option<u16>,
+    /// With false, jobs with the same key run at the same time, and may overtake each other. Default: true.
+    #[arg(long, value_name = "BOOL")]
+    keep_order: Option<bool>,
 }
 
 #[derive(Debug, Args)]
@@ -277,6 +280,7 @@ fn set(shell: &mut Shell<'_, '_>, queue: QueueName, keys: &Keys) -> Done {
         max_deliveries: keys.max_deliveries.or_else(|| old?.max_deliveries),
         retry_delay_ms: keys.retry_delay_ms.or_else(|| old?.retry_delay_ms),
         jobs_per_worker: keys.jobs_per_worker.or_else(|| old?.jobs_per_worker),
+        keep_order: keys.keep_order.or_else(|| old?.keep_order),
     };
     shell.change(route::SetQueue, Body(config), "queues set")
 }

@@ -1,5 +1,9 @@
 //! A directory of backups, whose names tell their order. Other files in it are left alone.
+//!
+//! A cluster that has lost its disks begins again as another, empty one. So a backup replaces only those of its own
+//! cluster, and a restore does not choose among several clusters.
 
+use super::archive::cluster_of;
 use crate::error::CtlError;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -51,6 +55,21 @@ pub(super) fn newest(directory: &Path) -> Result<PathBuf, CtlError> {
     from_the_future(&newest).map_or(Ok(newest), |doubt| Err(CtlError::Usage(format!("{doubt}: name a file"))))
 }
 
+/// As [`newest`], unless there are backups of several clusters. The newest may then be that of an empty one.
+pub(super) fn newest_of_only_cluster(directory: &Path) -> Result<PathBuf, CtlError> {
+    let newest = newest(directory)?;
+    let cluster = cluster_of(&newest);
+    match list(directory, str::is_empty)?.iter().find(|file| cluster_of(file) != cluster) {
+        None => Ok(newest),
+        Some(other) => Err(CtlError::Usage(format!(
+            "{} is the newest backup, but {} may be of another cluster, and nothing was restored: compare them with \
+             `bifroctl verify FILE`, and name the file to restore",
+            newest.display(),
+            other.display()
+        ))),
+    }
+}
+
 /// Removes what killed backups have left. It may be what has filled the disk.
 pub(super) fn remove_abandoned(directory: &Path) -> Result<(), CtlError> {
     let age = |file: &Path| file.metadata().and_then(|it| it.modified()).ok().and_then(|at| at.elapsed().ok());
@@ -58,8 +77,8 @@ pub(super) fn remove_abandoned(directory: &Path) -> Result<(), CtlError> {
     partial.iter().filter(|file| age(file) > Some(ABANDONED_AFTER)).try_for_each(|file| remove(file))
 }
 
-/// Removes all that are older than `keep` good ones, `new` included. Returns what to tell of each file that it has
-/// removed or not counted.
+/// Removes the backups of the cluster of `new` that are older than `keep` good ones, `new` included. Returns what to
+/// tell of the files that it has removed or not counted.
 pub(super) fn prune(
     directory: &Path,
     new: &Path,
@@ -67,9 +86,12 @@ pub(super) fn prune(
     verify: impl Fn(&Path) -> Result<(), CtlError>,
 ) -> Result<Vec<String>, CtlError> {
     let (mut good, mut notes) = (1, Vec::new());
+    let (cluster, mut foreign) = (cluster_of(new), 0);
     for file in list(directory, str::is_empty)?.iter().filter(|file| *file != new) {
         if let Some(doubt) = from_the_future(file) {
             notes.push(format!("not counted: {doubt}"));
+        } else if cluster.is_none() || cluster_of(file) != cluster {
+            foreign += 1;
         } else if good == keep {
             remove(file)?;
             notes.push(format!("removed {}", file.display()));
@@ -78,6 +100,11 @@ pub(super) fn prune(
         } else {
             good += 1;
         }
+    }
+    if foreign > 0 {
+        notes.push(format!(
+            "kept {foreign} backups that are of another cluster, or name none: remove them when you no longer need them"
+        ));
     }
     Ok(notes)
 }
@@ -88,7 +115,31 @@ fn remove(file: &Path) -> Result<(), CtlError> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::archive::{Contents, Writer};
     use super::*;
+
+    fn backup_of(path: &Path, cluster: Option<&str>) -> fs::File {
+        let (file, mut contents) = (fs::File::create(path).expect("a file"), Contents::default());
+        contents.cluster = cluster.map(str::to_owned);
+        Writer::begin(&file, &contents, 1).and_then(|writer| writer.end(&contents)).expect("a backup");
+        file
+    }
+
+    #[test]
+    fn a_backup_replaces_only_those_that_name_its_cluster() {
+        for (cluster, expected) in [(Some("empty"), [true, true, false]), (None, [true; 3])] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let [unnamed, good, own, new] = [2001, 2002, 2003, 2004]
+                .map(|year| directory.path().join(format!("bifro-{year}0101T020000.000Z.jsonl")));
+            for (file, cluster) in [(&unnamed, None), (&good, Some("full")), (&own, cluster), (&new, cluster)] {
+                backup_of(file, cluster);
+            }
+            prune(directory.path(), &new, 1, |_| Ok(())).expect("pruned");
+            assert_eq!([&unnamed, &good, &own].map(|file| file.exists()), expected);
+            let refusal = newest_of_only_cluster(directory.path()).expect_err("it cannot choose").to_string();
+            assert!(refusal.contains("bifro-2002") && refusal.contains("bifro-2004"), "{refusal}");
+        }
+    }
 
     #[test]
     fn only_old_backups_and_abandoned_parts_are_removed() {
@@ -100,7 +151,7 @@ mod tests {
         let new = next(directory).expect("a name");
         for file in removed.iter().chain(&kept).map(|name| directory.join(name)).chain([new.clone()]) {
             let age = if file.ends_with(&kept[1]) { Duration::ZERO } else { 2 * ABANDONED_AFTER };
-            fs::File::create(file).and_then(|it| it.set_modified(SystemTime::now() - age)).expect("a file");
+            backup_of(&file, Some("ours")).set_modified(SystemTime::now() - age).expect("a file");
         }
         let verify = |file: &Path| if file.ends_with(&kept[3]) { Err(CtlError::Usage("cut".into())) } else { Ok(()) };
         let notes = remove_abandoned(directory).and_then(|()| prune(directory, &new, 2, verify)).expect("removed");

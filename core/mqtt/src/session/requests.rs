@@ -2,10 +2,11 @@
 //!
 //! The tokens of one request are consecutive, so that a completion finds its filter without search.
 
+use super::flags::Flag;
 use super::lookups::Lookups;
 use super::{Cx, Effect, Outbox, Session, Token, auto_subscribe};
 use crate::packet::{Packet, PacketId, SubAck};
-use crate::property::Properties;
+use crate::property::{Properties, PropertyId, PropertyWriter};
 use crate::reason::Reason;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -42,6 +43,8 @@ pub(super) struct Request {
     pub(super) unsubscribes: bool,
     /// One MQTT 5 reason code per filter.
     pub(super) codes: Vec<u8>,
+    /// Explains a refusal that its code does not explain.
+    pub(super) refusal: Option<&'static str>,
     /// First token.
     pub(super) first: Token,
     /// Tokens issued.
@@ -74,7 +77,8 @@ impl Request {
     pub(super) fn new(requester: Requester, unsubscribes: bool, count: usize, first: Token) -> Self {
         let code = if unsubscribes { Reason::NO_SUBSCRIPTION_EXISTED } else { Reason::UNSPECIFIED_ERROR };
         let codes = alloc::vec![code.0; count];
-        Self { requester, unsubscribes, codes, first, issued: 0, unanswered: 0, filters: Vec::new(), arrival: 0 }
+        let filters = Vec::new();
+        Self { requester, unsubscribes, codes, refusal: None, first, issued: 0, unanswered: 0, filters, arrival: 0 }
     }
 
     fn holds(&self, token: Token) -> Option<usize> {
@@ -189,9 +193,20 @@ impl Session {
         if request.unsubscribes {
             self.send(&Packet::UnsubAck(packet), out);
             self.event(EventKind::UnsubAcked, "", out);
-        } else {
+        } else if !request.refusal.is_some_and(|text| self.send_suback_with_text(packet, text, out)) {
             self.send(&Packet::SubAck(packet), out);
         }
+    }
+
+    /// Sends SUBACK with a reason string. Returns false, and sends nothing, if the client wants none [MQTT5-3.1.2-29]
+    /// or it does not fit [MQTT5-3.9.2-1].
+    fn send_suback_with_text(&self, packet: SubAck<'_>, text: &str, out: &mut Outbox<'_>) -> bool {
+        if self.version != Version::V5 || self.flags.has(Flag::NoProblemInformation) {
+            return false;
+        }
+        let mut block = Vec::new();
+        PropertyWriter::new(&mut block).str(PropertyId::ReasonString, text);
+        self.send(&Packet::SubAck(SubAck { properties: Properties::new(&block), ..packet }), out)
     }
 
     fn conclude(&mut self, cx: &Cx<'_>, filter: PendingFilter, arrival: u64, codes: &[u8], out: &mut Outbox<'_>) {

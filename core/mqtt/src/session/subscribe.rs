@@ -258,13 +258,14 @@ impl Session {
 
     /// Answer to [`Effect::Subscribe`]: the filter cannot be served. Returns false, and does nothing, if the effect has
     /// only renewed a subscription, because then the client cannot be told.
-    pub fn refuse_filter(&mut self, cx: &Cx<'_>, token: Token, detail: &str, out: &mut Outbox<'_>) -> bool {
+    pub fn refuse_filter(&mut self, cx: &Cx<'_>, token: Token, detail: &'static str, out: &mut Outbox<'_>) -> bool {
         let is_connected = self.is_connected();
         let found = self.requests.as_deref_mut().filter(|_| is_connected).and_then(|requests| requests.find(token));
         let Some((request, place)) = found else { return false };
         let Some(filter) = request.filters.get_mut(place) else { return false };
         (filter.answered, request.codes[filter.code_at]) = (true, Reason::TOPIC_FILTER_INVALID.0);
         request.unanswered -= 1;
+        request.refusal = Some(detail);
         let (full, previous) = (filter.full.clone(), filter.previous);
         self.undo_subscription(cx, token, &full, previous);
         out.event(self.event_of(EventKind::InvalidTopicFilter, detail).on(&full));

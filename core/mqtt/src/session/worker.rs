@@ -19,17 +19,16 @@ use bifro_core::plugin::Verdict;
 use bifro_core::ports::SubOptions;
 
 /// Says why a subscription must get no jobs of its queue.
-type Objection<'a> = &'a dyn Fn(WorkerFilter<'_>) -> Option<&'static str>;
+type Objection<'a> = &'a dyn Fn(WorkerFilter<'_>, QoS) -> Option<&'static str>;
 
 impl Session {
     /// The queues that the client has subscribed to, and may read, each once. An objection becomes an event.
     pub fn offers(&self, cx: &Cx<'_>, objection: Objection<'_>, out: &mut Outbox<'_>) -> Vec<Offer> {
         let mut offers = Vec::new();
         for (full, worker, options) in self.as_worker().filter(|(full, _, it)| self.may_work(cx, full, it.qos)) {
-            let acknowledges = options.qos != QoS::AtMostOnce;
-            match objection(worker) {
+            match objection(worker, options.qos) {
                 Some(detail) => out.event(self.event_of(EventKind::InvalidTopicFilter, detail).on(full)),
-                None => offers.push(Offer { queue: worker.queue.into(), window: self.send_window, acknowledges }),
+                None => offers.push(Offer { queue: worker.queue.into(), window: self.send_window }),
             }
         }
         offers.sort_by(|one, other| one.queue.cmp(&other.queue));
@@ -57,12 +56,12 @@ impl Session {
         out: &mut Outbox<'_>,
     ) -> bool {
         let found = self.as_worker().find(|&(full, worker, options)| {
-            worker.queue == queue && objection(worker).is_none() && self.may_work(cx, full, options.qos)
+            worker.queue == queue && objection(worker, options.qos).is_none() && self.may_work(cx, full, options.qos)
         });
         let Some((_, worker, options)) = found else { return false };
         let topics = worker.topics.map(Box::<str>::from);
         // QoS 2 would bind a message to this client, and another worker must be able to take over.
-        let (qos, subscription_ids) = (options.qos.min(QoS::AtLeastOnce), options.subscription_id.as_slice());
+        let (qos, subscription_ids) = (QoS::AtLeastOnce, options.subscription_id.as_slice());
         for (ticket, message) in (first.0..).map(InboxSeq).zip(messages) {
             // A job may be older than the filters of its queue. The client would acknowledge it, and drop it.
             if topics.as_ref().is_some_and(|topics| !filter_matches(topics, message.topic())) {

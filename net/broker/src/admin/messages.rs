@@ -8,9 +8,11 @@ use crate::publish::Event;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::delayed::ENVELOPE_PREFIX;
-use bifro_core::ids::{ReqId, ShardId, TenantIdx};
+use bifro_core::event::{Event as Report, EventKind};
+use bifro_core::ids::{PublisherKey, ReqId, ShardId, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::origins::group_id;
+use bifro_core::plugin::Remnant;
 use bifro_core::ports::{Matches, PortError, Receiver};
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
@@ -93,7 +95,33 @@ impl Broker {
         else {
             return reply.send(Published::Failed(PortError::QuotaExceeded));
         };
-        let (req, tenant) = (self.services.next_id(), tenant.idx);
+        self.route_for_operator((tenant.idx, client), view, reply);
+    }
+
+    /// The tenant's rates do not apply, as for the end of any connection.
+    pub(super) fn publish_farewell(&mut self, client: &Client, message: &Message, reply: Reply<Published>) {
+        let tenant = if message.publisher() == PublisherKey::PRESENCE {
+            self.intern_tenant(&client.tenant).map(|tenant| tenant.idx).ok_or("the tenant is unknown")
+        } else {
+            self.right_to_publish(client, message, Remnant::Will)
+        };
+        match tenant {
+            Ok(tenant) => self.route_for_operator((tenant, client), &message.view(), reply),
+            Err(why) => {
+                self.metrics.dropped_wills.add(1);
+                self.clients.report(Report::of(EventKind::WillDistError, Some(client), why).on(message.topic()));
+                reply.send(Published::Done { matched: false });
+            }
+        }
+    }
+
+    fn route_for_operator(
+        &mut self,
+        (tenant, client): (TenantIdx, &Client),
+        view: &MessageView<'_>,
+        reply: Reply<Published>,
+    ) {
+        let (req, bytes) = (self.services.next_id(), (view.topic.len() + view.payload.len()) as u64);
         self.admin.publishes.insert(req, OperatorPublish { tenant, bytes, reply });
         self.clients.budget.note_publish(tenant, bytes);
         self.clients.observe_message(tenant, Some(client), view);

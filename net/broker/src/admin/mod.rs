@@ -46,6 +46,8 @@ pub enum AdminCommand {
     Subscription(Slot, SubscriptionChange, Reply<Reason>),
     /// Publish a message in the name of a client, whose permissions are not checked.
     Publish(Client, Arc<Message>, Reply<Published>),
+    /// Publish a presence event or a will for a connection of a backup. A will needs its client's right.
+    Farewell(Client, Arc<Message>, Reply<Published>),
     /// Wait for a reply. The first answer says that it cannot be missed any more, or is false if the id is in use.
     ExpectReply(Arc<ExpectedReply>, Reply<bool>, Reply<Arc<Message>>),
     /// End that wait, also after the reply.
@@ -96,6 +98,7 @@ impl Broker {
                 self.admin.change_subscription(&mut self.clients, slot, &change, reply)
             }
             AdminCommand::Publish(client, message, reply) => self.publish_for_operator(&client, &message, reply),
+            AdminCommand::Farewell(client, message, reply) => self.publish_farewell(&client, &message, reply),
             AdminCommand::ExpectReply(expected, ready, answer) => self.expect_reply(&expected, ready, answer),
             AdminCommand::ForgetReply(expected) => self.forget_reply(&expected),
             AdminCommand::Retain(client, message, reply) => self.retain_for_operator(&client, &message, reply),

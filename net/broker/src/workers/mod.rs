@@ -2,20 +2,28 @@
 //! decides what they get and when.
 
 use super::Broker;
-use super::senders::{append_sender, copy_without_sender};
+use super::senders::append_sender;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, PublisherKey, Slot};
-use bifro_core::jobs::{Consumer, Departure, Fate, Handout, JobCatalog, Offer};
-use bifro_core::message::{Message, MessageView};
+use bifro_core::jobs::{Consumer, Departure, Fate, Handout, JobCatalog, NEEDS_MAXIMUM_QOS_1, NEEDS_QOS_1, Offer};
+use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::queue::{EntryId, PartitionEntry};
+use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
-use bifro_mqtt::property::{PropertyId, PropertyWriter};
+use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
+use bifro_mqtt::sender;
 use bifro_mqtt::session::{Closed, Token};
 use bifro_mqtt::topic::{WorkerFilter, filter_covers};
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 use std::sync::Arc;
+
+const ID: &str = "bifro-id";
+const DELIVERY: &str = "bifro-delivery";
+
+/// The user properties that only the broker gives to a job.
+const JOB_PROPERTIES: [&str; 5] = [ID, sender::TIME, sender::CLIENT_ID, sender::USER, DELIVERY];
 
 /// What a shard keeps for workers.
 #[derive(Default)]
@@ -47,10 +55,21 @@ impl Workers {
     }
 
     /// Why a subscription that names a queue would not get its jobs, or would lose some.
-    fn objection(&self, tenant: &str, worker: WorkerFilter<'_>, is_shared: bool) -> Option<&'static str> {
+    fn objection(
+        &self,
+        tenant: &TenantCtx,
+        worker: WorkerFilter<'_>,
+        qos: QoS,
+        is_shared: bool,
+    ) -> Option<&'static str> {
         let mut levels = worker.queue.split('/');
         let misses = |filter: &String| worker.topics.is_some_and(|topics| !filter_covers(topics, filter));
-        Some(match self.catalog.consumer(tenant, levels.next()?)? {
+        let consumer = self.catalog.consumer(&tenant.name, levels.next()?);
+        // Without such a queue, `$queue/NAME` is an ordinary topic. The other form is always that of a worker.
+        if qos == QoS::AtMostOnce && (consumer.is_some() || worker.topics.is_some()) {
+            return Some(if tenant.settings.maximum_qos == 0 { NEEDS_MAXIMUM_QOS_1 } else { NEEDS_QOS_1 });
+        }
+        Some(match consumer? {
             Consumer::Connector => "a connector reads this queue: declare another queue for workers",
             _ if levels.next().is_some() => "a worker cannot filter a queue: subscribe to $share/$queue:NAME/#",
             _ if is_shared => "the workers of a queue share it already: subscribe to $share/$queue:NAME/#",
@@ -61,15 +80,9 @@ impl Workers {
         })
     }
 
-    /// An MQTT 5 worker gets the id, the sender, the time and the number of the delivery as user properties.
-    /// With `is_stamped`, the tenant has `sender_properties`, so the entry may name its sender already.
-    fn message_of(
-        &mut self,
-        calendar: Calendar,
-        entry: &PartitionEntry<'_>,
-        delivery: u32,
-        is_stamped: bool,
-    ) -> Arc<Message> {
+    /// An MQTT 5 worker gets the id, the sender, the time and the number of the delivery as user properties. They
+    /// replace the publisher's properties with these names.
+    fn message_of(&mut self, calendar: Calendar, entry: &PartitionEntry<'_>, delivery: u32) -> Arc<Message> {
         let Self { catalog, properties, text, .. } = self;
         let id = EntryId { incarnation: entry.id.incarnation ^ catalog.copy_mark, ..entry.id };
         let mut add = |properties: &mut Vec<u8>, name, value: &dyn Display| {
@@ -77,14 +90,11 @@ impl Workers {
             let _ = write!(text, "{value}");
             PropertyWriter::new(properties).pair(PropertyId::UserProperty, name, text);
         };
-        if is_stamped {
-            copy_without_sender(entry.properties, properties);
-        } else {
-            entry.properties.clone_into(properties);
-        }
-        add(properties, "bifro-id", &id);
+        properties.clear();
+        Properties::new(entry.properties).copy_without(&JOB_PROPERTIES, properties);
+        add(properties, ID, &id);
         append_sender(properties, entry.received_at_us, entry.client_id, entry.user);
-        add(properties, "bifro-delivery", &delivery);
+        add(properties, DELIVERY, &delivery);
         let expiry_at = entry.expires_at_us.map(|at| calendar.moment(Instant::from_micros(at)));
         let view = MessageView::new(entry.topic, entry.payload, entry.qos, PublisherKey::NOBODY);
         MessageView { properties, expiry_at, ..view }.to_message()
@@ -99,13 +109,13 @@ impl Broker {
     }
 
     /// A session subscribes. Returns false if the filter names a queue, and is refused.
-    pub(super) fn admit_worker(&mut self, slot: Slot, token: Token, filter: &str, is_shared: bool) -> bool {
+    pub(super) fn admit_worker(&mut self, slot: Slot, token: Token, filter: &str, qos: QoS, is_shared: bool) -> bool {
         let Some(worker) = WorkerFilter::parse(filter) else { return true };
         let is_refused = self.clients.with_session(slot, |session, cx, out| {
             if session.is_connected() {
                 self.workers.review(slot);
             }
-            let objection = self.workers.objection(&cx.tenant.name, worker, is_shared);
+            let objection = self.workers.objection(cx.tenant, worker, qos, is_shared);
             objection.is_some_and(|detail| session.refuse_filter(cx, token, detail, out))
         });
         is_refused != Some(true)
@@ -134,7 +144,7 @@ impl Broker {
 
     fn set_offers(&mut self, slot: Slot) {
         let found = self.clients.with_session(slot, |session, cx, out| {
-            let offers = session.offers(cx, &|worker| self.workers.objection(&cx.tenant.name, worker, false), out);
+            let offers = session.offers(cx, &|worker, qos| self.workers.objection(cx.tenant, worker, qos, false), out);
             let with_terms = |offer: Offer| {
                 let terms = self.workers.catalog.terms(&cx.tenant.name, &offer.queue)?;
                 Some((Offer { window: offer.window.min(terms.window), ..offer }, terms))
@@ -149,11 +159,9 @@ impl Broker {
     }
 
     pub(super) fn send_jobs(&mut self, Handout { conn, queue, first, jobs }: Handout) {
-        let tenant = self.clients.conns.get(conn).map(|it| it.session.tenant());
-        let is_stamped = tenant.is_some_and(|tenant| self.clients.tenants.ctx(tenant).settings.sender_properties);
         let message_of = |(delivery, entry): &(u32, Arc<[u8]>)| {
             let entry = PartitionEntry::read(&mut &**entry).expect("an entry is checked when it reaches a node");
-            self.workers.message_of(self.clocks.agreed(), &entry, *delivery, is_stamped)
+            self.workers.message_of(self.clocks.agreed(), &entry, *delivery)
         };
         let messages = Vec::from_iter(jobs.iter().map(message_of));
         if !self.deliver_jobs(conn, &queue, first, &messages) {
@@ -167,7 +175,7 @@ impl Broker {
     fn deliver_jobs(&mut self, slot: Slot, queue: &str, first: InboxSeq, messages: &[Arc<Message>]) -> bool {
         self.clients.work += messages.len();
         self.clients.with_session(slot, |session, cx, out| {
-            let objection = |worker: WorkerFilter<'_>| self.workers.objection(&cx.tenant.name, worker, false);
+            let objection = |worker: WorkerFilter<'_>, qos| self.workers.objection(cx.tenant, worker, qos, false);
             session.deliver_work(cx, queue, &objection, first, messages, out)
         }) == Some(true)
     }

@@ -270,6 +270,22 @@ groups:
           summary: "Queue {{ $labels.tenant }}/{{ $labels.queue }} is held by an error that needs a repair"
           description: "`bifroctl queue show` names the error. Delivery goes on by itself after the repair."
 
+      - alert: BifroConnectorAwaitsResume
+        expr: max by (job, tenant, queue) (bifro_queue_awaits_resume) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Connector {{ $labels.tenant }}/{{ $labels.queue }} is paused after a restore, or in a copy"
+          description: "Check that its target is the right one, and run `bifroctl connector resume`."
+
+      - alert: BifroConnectorAwaitsResume
+        expr: max by (job, tenant, queue) (bifro_queue_awaits_resume) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Connector {{ $labels.tenant }}/{{ $labels.queue }} is paused after a restore, or in a copy"
+          description: "Check that its target is the right one, and run `bifroctl connector resume`."
+
       - alert: BifroQueueLagging
         expr: max by (job, tenant, queue) (bifro_queue_lag_seconds) > 300
         for: 5m

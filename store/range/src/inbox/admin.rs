@@ -14,11 +14,12 @@ use alloc::vec::Vec;
 use bifro_core::admin::{Scan, SessionKey, SessionOp, SessionOutcome, SessionReport, Slice, Subscription};
 use bifro_core::client::Client;
 use bifro_core::ids::{InboxSeq, Slot};
-use bifro_core::ports::{InboxMessage, PortError};
+use bifro_core::ports::{FutureWill, InboxMessage, PortError};
 use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use core::ops::Range;
+use core::time::Duration;
 
 /// Bytes of messages at which a peek stops.
 const PEEKED_BYTES: usize = 1 << 20;
@@ -249,7 +250,19 @@ impl Inbox {
     }
 
     fn report(&self, subscriptions: Vec<Subscription>) -> SessionReport {
+        let (will, reported) = match &self.presence {
+            Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
+                let reported = terms.connection.as_deref().filter(|_| terms.is_reported);
+                (terms.will.clone(), reported)
+            }
+            Presence::Detached { will, .. } => {
+                let due = |message| FutureWill { delay: Duration::ZERO, expiry: None, message };
+                (will.as_ref().map(|(_, will)| due(will.clone())), self.activity.farewell.lost.as_deref())
+            }
+        };
         SessionReport {
+            will,
+            reported: reported.copied(),
             slot: self.slot,
             client: self.client.clone(),
             is_connected: self.is_connected(),

@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
-use bifro_core::delayed::{DelayedMessage, DelayedOutcome};
+use bifro_core::delayed::{DelayedOutcome, DueMessage};
 use bifro_core::event::Event;
 use bifro_core::ids::{ConnRef, InboxSeq, TenantIdx};
 use bifro_core::message::Message;
@@ -208,7 +208,7 @@ pub enum InboxEffect {
         stored: StoredPublish,
     },
     /// Publish a delayed message. The table keeps it like a will.
-    DelayedDue(Box<(DelayedMessage, StoredPublish)>),
+    DelayedDue(Box<DueMessage>),
     /// Read records, and pass them to [`InboxTable::delayed_read`](super::InboxTable::delayed_read).
     ReadDelayed {
         /// Names the read within its table.

@@ -30,6 +30,8 @@ pub enum Mutation {
     SettleSuspects,
     /// A job that is with a worker does not bind its key.
     LeaveKeysFree,
+    /// The next job of a key is sent although the one before has failed.
+    OvertakeFailedJobs,
     /// A delayed message is sent as soon as it is read from the disk.
     SendWhenRead,
     /// A delayed message with QoS 2 is stored without its origin.
@@ -50,7 +52,7 @@ std::thread_local! {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::SkipFence,
         Self::CommitAtOnce,
         Self::CommitToTail,
@@ -64,6 +66,7 @@ impl Mutation {
         Self::IgnoreHeldJobs,
         Self::SettleSuspects,
         Self::LeaveKeysFree,
+        Self::OvertakeFailedJobs,
         Self::SendWhenRead,
         Self::DelayWithoutNote,
         Self::SkipBegun,

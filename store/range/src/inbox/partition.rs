@@ -312,7 +312,9 @@ impl InboxTable {
             seen.push(slot);
             let bytes = (message.topic.len() + message.payload_bytes()) as u64;
             let must_take = || message.is_promised() && message.qos != QoS::AtMostOnce;
-            let limit = if partition.is_full() && !must_take() && !Mutation::IgnoreBound.is_planted() {
+            let uses_reserve = || message.publisher == PublisherKey::PRESENCE && partition.has_reserve();
+            let limit = if partition.is_full() && !must_take() && !uses_reserve() && !Mutation::IgnoreBound.is_planted()
+            {
                 &Setting::Node("max_mib")
             } else if owner.quota.has_room(SPACE, bytes) || must_take() {
                 // The logs are charged when they are sealed.

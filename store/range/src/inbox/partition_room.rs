@@ -37,6 +37,11 @@ impl Partition {
         }
     }
 
+    /// Whether a full backlog still takes a presence event. Nobody would send it again after a refusal.
+    pub(super) fn has_reserve(&self) -> bool {
+        self.backlog.state.bytes() < self.room(LogKind::Backlog).saturating_add(self.bytes_max / RESERVE_DIVISOR)
+    }
+
     /// Whether the oldest entry must go, so that the backlog shrinks to `bytes`. The newest entry always stays, or a
     /// message that is larger than the bound could never be read.
     pub(super) const fn must_drop_above(&self, bytes: u64) -> bool {

@@ -3,12 +3,18 @@
 //! Keys are hashed. Two keys with the same hash only wait for each other.
 
 use alloc::collections::BTreeSet;
+use bifro_core::ids::keyed_hash;
+use bifro_core::queue::Share;
+
+pub(super) fn key_of(share: Share, topic: &str) -> u64 {
+    keyed_hash(0, &[share.key(topic).as_bytes()])
+}
 
 /// The open jobs of a partition, each as its key and its ordinal.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
     waiting: BTreeSet<(u64, u64)>,
-    /// The jobs that are with a worker, or pause before a retry. Their keys are not free.
+    /// The jobs that are with a worker, pause before a retry, or become dead letters. Their keys are not free.
     binding: BTreeSet<(u64, u64)>,
     /// The first waiting job of each free key.
     ready: BTreeSet<u64>,

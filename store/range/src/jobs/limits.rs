@@ -20,7 +20,7 @@ pub(super) const ORDER_BYTES_MAX: usize = 4 << 20;
 /// Bytes of dead letters at which a commit is full. The rest go into the next one.
 pub(super) const LETTER_BYTES_MAX: usize = 1 << 20;
 
-/// Jobs that a partition gives to a worker whose capacity it does not know yet.
+/// Keys that a partition gives to a worker whose capacity it does not know yet.
 pub(super) const FIRST_WINDOW: u16 = 8;
 
 /// A worker's window shrinks if a job takes this many times as long as usual, and longer than [`SLOW_FROM`].
@@ -56,7 +56,7 @@ pub(super) const LETTERS_RETRY: Duration = Duration::from_secs(1);
 /// A job that has waited this long for a busy worker may move to another one.
 pub(super) const RECALL_AFTER: Duration = Duration::from_millis(100);
 
-/// For this long, a worker that has returned a job comes last among those with equally many jobs.
+/// For this long, a worker that has returned a job comes last among those with equally many keys.
 pub(super) const BUSY_FOR: Duration = Duration::from_secs(2);
 
 /// How long a new dispatcher waits for the answers to its greeting. A silent link has ended by then.

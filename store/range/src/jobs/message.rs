@@ -257,11 +257,12 @@ impl FromWorker {
         let mut bytes = Vec::new();
         let out = &mut Writer::begin(&mut bytes);
         match self {
-            Self::Offers(Offer { queue, window, acknowledges }) => {
+            Self::Offers(Offer { queue, window }) => {
                 out.u8(0);
                 out.bytes(queue.as_bytes());
                 out.u16(*window);
-                out.u8((*acknowledges).into());
+                // Release 0.5 expects to be told that the worker has QoS 1.
+                out.u8(true.into());
             }
             Self::Gone(queue) => {
                 out.u8(1);
@@ -284,7 +285,11 @@ impl FromWorker {
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
         let mut from = Reader::new(bytes)?;
         let message = match from.u8()? {
-            0 => Self::Offers(Offer { queue: from.str()?.into(), window: from.u16()?, acknowledges: from.flag()? }),
+            0 => {
+                let (queue, window, has_qos_1) = (from.str()?.into(), from.u16()?, from.flag()?);
+                // A node of release 0.5 admits a worker with QoS 0.
+                Self::Offers(Offer { queue, window: if has_qos_1 { window } else { 0 } })
+            }
             1 => Self::Gone(from.str()?.into()),
             2 => Self::Reports {
                 to: DispatcherRef::read(&mut from)?,

@@ -8,6 +8,11 @@
 //! [`Supervisor`], which sees all jobs of a connection, from whichever partition. So the supervisor keeps the window
 //! and the deadlines, and sends a suspect alone.
 //!
+//! # Why a key keeps its order
+//! A dispatcher gives a worker the next jobs of a free key together, as a *run*. The supervisor sends each job of a run
+//! only when the one before is done, and returns the rest if a job ends in any other way. So a worker has one job of a
+//! key at a time, and the next job needs no round trip between nodes.
+//!
 //! # Why a change of leader repeats no job
 //! A supervisor remembers how each delivery has ended, until the dispatcher says that this is durable. A new dispatcher
 //! first greets every worker. From then on the supervisor ignores earlier dispatchers, and it answers with what it

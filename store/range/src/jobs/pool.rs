@@ -1,7 +1,8 @@
 //! The workers as one dispatcher sees them, and which of them gets the next job.
 //!
-//! Each job that a worker has binds a key, and later jobs of that key fill the dispatcher's memory. So a slow worker
-//! must have few. Its window halves when a job takes much longer than usual, and otherwise grows with each job.
+//! A window counts keys, because a worker has one job of each at a time. Later jobs of these keys fill the dispatcher's
+//! memory, so a slow worker must have few keys. Its window halves when a job takes much longer than usual, and
+//! otherwise grows with each job.
 //! With `jobs_per_worker` the window is fixed, because a worker that answers in batches would look slow.
 
 use super::WorkerRef;
@@ -15,7 +16,7 @@ use core::time::Duration;
 /// The usual time of a job is an average over about this many.
 const AVERAGED_JOBS: u32 = 64;
 
-/// Among workers with equally many jobs, the lowest turn is next.
+/// Among workers with equally many keys, the lowest turn is next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Turn {
     at: Instant,
@@ -27,7 +28,8 @@ struct Member {
     /// The window that the worker has offered, and the one that its capacity allows.
     offered: u16,
     window: u16,
-    jobs: usize,
+    /// The number of its jobs, by key.
+    keys: BTreeMap<u64, usize>,
     suspects: usize,
     turn: Turn,
     has_answered: bool,
@@ -36,16 +38,19 @@ struct Member {
 }
 
 impl Member {
-    fn room(&self) -> usize {
-        let is_open = self.has_answered && self.suspects == 0;
-        if is_open { usize::from(self.window.min(self.offered)).saturating_sub(self.jobs) } else { 0 }
+    fn keys_max(&self) -> usize {
+        self.window.min(self.offered).into()
+    }
+
+    fn has_room(&self) -> bool {
+        self.has_answered && self.suspects == 0 && self.keys.len() < self.keys_max()
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     members: BTreeMap<WorkerRef, Member>,
-    /// The members with room, by their jobs and their turn.
+    /// The members with room, by the number of their keys and by their turn.
     free: BTreeSet<(usize, Turn, WorkerRef)>,
     given: u64,
     usual: Option<Duration>,
@@ -64,9 +69,9 @@ impl Pool {
         self.members.values().all(|member| member.has_answered)
     }
 
-    /// The free worker with the fewest jobs, and how many more it takes.
+    /// The free worker with the fewest keys, and its window.
     pub(super) fn next_free(&self) -> Option<(WorkerRef, usize)> {
-        self.free.first().map(|&(.., worker)| (worker, self.members[&worker].room()))
+        self.free.first().map(|&(.., worker)| (worker, self.members[&worker].keys_max()))
     }
 
     /// Adds or changes a worker. Each `partition` of a queue begins with another one.
@@ -88,21 +93,25 @@ impl Pool {
         self.change(worker, |member| member.has_answered = true);
     }
 
-    pub(super) fn give(&mut self, now: Instant, worker: WorkerRef, is_suspect: bool) {
+    pub(super) fn give(&mut self, now: Instant, worker: WorkerRef, key: u64, is_suspect: bool) {
         self.given += 1;
         let turn = Turn { at: now, number: self.given };
         self.change(worker, |member| {
-            member.jobs += 1;
+            *member.keys.entry(key).or_default() += 1;
             member.suspects += usize::from(is_suspect);
             (member.turn, member.given_at) = (turn, Some(now));
         });
     }
 
-    pub(super) fn take_back(&mut self, worker: WorkerRef, is_suspect: bool) {
+    pub(super) fn take_back(&mut self, worker: WorkerRef, key: u64, is_suspect: bool) {
         self.change(worker, |member| {
-            member.jobs -= 1;
+            let jobs = member.keys.get_mut(&key).expect("the worker was given the job");
+            *jobs -= 1;
+            if *jobs == 0 {
+                member.keys.remove(&key);
+            }
             member.suspects -= usize::from(is_suspect);
-            member.given_at.take_if(|_| member.jobs == 0);
+            member.given_at.take_if(|_| member.keys.is_empty());
         });
     }
 
@@ -128,21 +137,21 @@ impl Pool {
 
     /// The workers that should return their unsent jobs, because another one has none.
     pub(super) fn recall(&mut self, now: Instant) -> Vec<WorkerRef> {
-        let has_idle = self.free.first().is_some_and(|&(jobs, ..)| jobs == 0);
+        let has_idle = self.free.first().is_some_and(|&(keys, ..)| keys == 0);
         let is_due = |at: &mut Instant| has_idle && *at + RECALL_AFTER <= now;
         self.members.iter_mut().filter_map(|(&worker, it)| it.given_at.take_if(is_due).map(|_| worker)).collect()
     }
 
     fn change(&mut self, worker: WorkerRef, change: impl FnOnce(&mut Member)) {
         let Some(member) = self.members.get_mut(&worker) else { return };
-        self.free.remove(&(member.jobs, member.turn, worker));
+        self.free.remove(&(member.keys.len(), member.turn, worker));
         change(member);
-        if member.room() > 0 {
-            self.free.insert((member.jobs, member.turn, worker));
+        if member.has_room() {
+            self.free.insert((member.keys.len(), member.turn, worker));
         }
     }
 
     pub(super) fn jobs(&self) -> usize {
-        self.members.values().map(|member| member.jobs).sum()
+        self.members.values().flat_map(|member| member.keys.values()).sum()
     }
 }

@@ -6,15 +6,17 @@
 //! ```
 //! A retired worker offers a window of 0. So a new dispatcher still greets it, and learns what it has done.
 
+use super::keys::key_of;
 use super::limits::{DEADLINE_TICK, FATES_KEPT_FOR};
 use super::workload::{Task, Workload};
-use super::{DispatcherRef, FromWorker, JobRef, Order, ToWorker};
-use alloc::collections::BTreeMap;
+use super::{DispatcherRef, FromWorker, Job, JobRef, Order, ToWorker};
+use crate::inbox::Mutation;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, NodeIdx, Slot, TenantIdx};
 use bifro_core::jobs::{Departure, Failure, Fate, Handout, JobTerms, Offer};
-use bifro_core::queue::Share;
+use bifro_core::queue::{PartitionEntry, Share};
 use bifro_core::time::{Instant, earlier};
 
 /// What a [`Supervisor`] asks of its driver.
@@ -111,7 +113,7 @@ impl Supervisor {
     pub fn finish(&mut self, now: Instant, conn: Slot, tickets: impl IntoIterator<Item = InboxSeq>, fate: Fate) {
         for ticket in tickets {
             if let Some(task) = self.workloads.get_mut(&conn).and_then(|workload| workload.finish(now, ticket, fate)) {
-                self.end_delivery(now, conn, &task, fate);
+                self.end_delivery(now, conn, task, fate);
             }
         }
         self.send(now, conn);
@@ -121,7 +123,12 @@ impl Supervisor {
     pub fn handle_order(&mut self, now: Instant, node: NodeIdx, message: ToWorker) {
         let ToWorker { worker: number, from, share, order } = message;
         let Some(worker) = self.workers.get_mut(&number) else { return };
-        let Worker { conn, terms: JobTerms { ack_timeout, is_paced, .. }, offer: Offer { window, .. }, .. } = *worker;
+        let Worker {
+            conn,
+            terms: JobTerms { ack_timeout, is_paced, keeps_order, .. },
+            offer: Offer { window, .. },
+            ..
+        } = *worker;
         let source = worker.sources.entry(share).or_insert(Source { node, dispatcher: from, fates: BTreeMap::new() });
         if from < source.dispatcher {
             return;
@@ -132,22 +139,23 @@ impl Supervisor {
                 (source.node, source.dispatcher) = (node, from);
                 let mut reports = Vec::from_iter(source.fates.iter().map(|(&job, &fate)| (job, Some(fate))));
                 if let Some(workload) = self.workloads.get_mut(&conn) {
-                    workload.take_waiting(is_its);
+                    workload.take_unsent(is_its);
                     reports.extend(workload.sent().filter(|task| is_its(task)).map(|task| (task.job.id, None)));
                 }
                 let answer = FromWorker::Reports { to: from, are_all: true, reports };
                 self.effects.push(SupervisorEffect::Tell(node, number, answer));
             }
             Order::Take(jobs) => {
-                let tasks =
-                    jobs.into_iter().map(|job| Task { worker: number, share, job, window, is_paced, ack_timeout });
-                match self.workloads.get_mut(&conn).filter(|_| window > 0) {
-                    Some(workload) => tasks.for_each(|task| workload.push(task)),
-                    None => tasks.for_each(|task| self.report(&task, Fate::Returned)),
+                for (job, followers) in runs(share, jobs, keeps_order) {
+                    let task = Task { worker: number, share, job, followers, window, is_paced, ack_timeout };
+                    match self.workloads.get_mut(&conn).filter(|_| window > 0) {
+                        Some(workload) => workload.push(task),
+                        None => self.return_run(task),
+                    }
                 }
             }
             // A suspect would never get a busy worker to itself if it moved on.
-            Order::Recall => self.return_waiting(conn, |task| is_its(task) && !task.job.is_suspect),
+            Order::Recall => self.return_unsent(conn, |task| is_its(task) && !task.job.is_suspect),
             Order::Forget(jobs) => {
                 jobs.iter().for_each(|job| _ = source.fates.remove(job));
                 self.remove_if_done(now, number);
@@ -159,7 +167,7 @@ impl Supervisor {
     /// The link to a node has ended. Its dispatchers give the unsent jobs to other workers.
     pub fn link_down(&mut self, now: Instant, node: NodeIdx) {
         for workload in self.workloads.values_mut() {
-            workload.take_waiting(|task| self.workers[&task.worker].sources[&task.share].node == node);
+            workload.take_unsent(|task| self.workers[&task.worker].sources[&task.share].node == node);
         }
         Vec::from_iter(self.workloads.keys().copied()).into_iter().for_each(|conn| self.send(now, conn));
     }
@@ -179,7 +187,7 @@ impl Supervisor {
     pub fn release(&mut self, now: Instant) {
         self.is_held = false;
         for conn in Vec::from_iter(self.workloads.keys().copied()) {
-            self.return_waiting(conn, |_| true);
+            self.return_unsent(conn, |_| true);
             self.send(now, conn);
         }
     }
@@ -199,7 +207,7 @@ impl Supervisor {
                 self.workloads.get_mut(&conn).filter(|it| it.deadline().is_some_and(|at| at <= now))
             {
                 if let Some(task) = workload.take_overdue() {
-                    self.end_delivery(now, conn, &task, Fate::Failed(Failure::Overdue));
+                    self.end_delivery(now, conn, task, Fate::Failed(Failure::Overdue));
                 } else {
                     self.effects.push(SupervisorEffect::Dismiss(conn));
                     self.clear_workload(now, conn, Fate::Failed(Failure::Overdue));
@@ -230,18 +238,29 @@ impl Supervisor {
         self.check_by(deadline);
     }
 
-    fn end_delivery(&mut self, now: Instant, conn: Slot, task: &Task, fate: Fate) {
-        self.report(task, fate);
-        if matches!(fate, Fate::Failed(_)) {
-            // Some of them may have the same key, and must wait for the retry.
-            self.return_waiting(conn, |other| (other.worker, other.share) == (task.worker, task.share));
+    fn end_delivery(&mut self, now: Instant, conn: Slot, mut task: Task, fate: Fate) {
+        self.report(&task, fate);
+        if let Some(rest) = task.take_rest() {
+            if matches!(fate, Fate::Done | Fate::Expired) || Mutation::OvertakeFailedJobs.is_planted() {
+                self.workloads.get_mut(&conn).expect("the job came from this workload").push(rest);
+            } else {
+                self.return_run(rest);
+            }
         }
         self.remove_if_done(now, task.worker);
     }
 
-    fn return_waiting(&mut self, conn: Slot, is_meant: impl Fn(&Task) -> bool) {
+    fn return_unsent(&mut self, conn: Slot, is_meant: impl Fn(&Task) -> bool) {
         let Some(workload) = self.workloads.get_mut(&conn) else { return };
-        workload.take_waiting(is_meant).iter().for_each(|task| self.report(task, Fate::Returned));
+        workload.take_unsent(is_meant).into_iter().for_each(|task| self.return_run(task));
+    }
+
+    fn return_run(&mut self, first: Task) {
+        let mut next = Some(first);
+        while let Some(mut task) = next {
+            self.report(&task, Fate::Returned);
+            next = task.take_rest();
+        }
     }
 
     fn report(&mut self, task: &Task, fate: Fate) {
@@ -287,7 +306,7 @@ impl Supervisor {
         offer.window = 0;
         self.effects.push(SupervisorEffect::Announce(*tenant, number, FromWorker::Offers(offer.clone())));
         let conn = *conn;
-        self.return_waiting(conn, |task| task.worker == number);
+        self.return_unsent(conn, |task| task.worker == number);
         self.remove_if_done(now, number);
     }
 
@@ -307,4 +326,18 @@ impl Supervisor {
         ));
         self.workers.remove(&number);
     }
+}
+
+/// Divides an order into runs, each as its first job and the others. The jobs of a key are side by side.
+fn runs(share: Share, jobs: Vec<Job>, keeps_order: bool) -> impl Iterator<Item = (Job, VecDeque<Job>)> {
+    let keyed = move |job: Job| {
+        let entry = PartitionEntry::read(&mut &*job.entry).expect("an entry is checked when it reaches a node");
+        (key_of(share, entry.topic), job)
+    };
+    let mut jobs = jobs.into_iter().map(keyed).peekable();
+    core::iter::from_fn(move || {
+        let (key, first) = jobs.next()?;
+        let followers = core::iter::from_fn(|| jobs.next_if(|(next, _)| keeps_order && *next == key));
+        Some((first, followers.map(|(_, job)| job).collect()))
+    })
 }

@@ -22,9 +22,19 @@ pub(super) struct Task {
     pub(super) worker: u64,
     pub(super) share: Share,
     pub(super) job: Job,
+    /// The rest of its run: later jobs with the same key.
+    pub(super) followers: VecDeque<Job>,
     pub(super) window: u16,
     pub(super) is_paced: bool,
     pub(super) ack_timeout: Duration,
+}
+
+impl Task {
+    /// Takes the rest of the run.
+    pub(super) fn take_rest(&mut self) -> Option<Self> {
+        let job = self.followers.pop_front()?;
+        Some(Self { job, followers: core::mem::take(&mut self.followers), ..*self })
+    }
 }
 
 #[derive(Debug)]
@@ -68,9 +78,12 @@ impl Workload {
         self.waiting.insert(at.unwrap_or(self.waiting.len()), task);
     }
 
-    pub(super) fn take_waiting(&mut self, is_meant: impl Fn(&Task) -> bool) -> VecDeque<Task> {
-        let taken;
-        (taken, self.waiting) = self.waiting.drain(..).partition(is_meant);
+    /// Takes the runs that wait for room, and the rest of those that have begun.
+    pub(super) fn take_unsent(&mut self, is_meant: impl Fn(&Task) -> bool) -> VecDeque<Task> {
+        let mut taken: VecDeque<_>;
+        (taken, self.waiting) = self.waiting.drain(..).partition(&is_meant);
+        let begun = self.sent.iter_mut().map(|sent| &mut sent.task).filter(|task| is_meant(task));
+        taken.extend(begun.filter_map(Task::take_rest));
         taken
     }
 

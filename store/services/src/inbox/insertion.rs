@@ -12,7 +12,7 @@ use bifro_core::delayed::ENVELOPE_PREFIX;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
-use bifro_core::plugin::Action;
+use bifro_core::plugin::{Action, Remnant};
 use bifro_core::ports::{Completion, InboxPlaces, Origin, PortError};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
@@ -151,7 +151,7 @@ impl InboxService {
         if let Some(policy) = cx.policy.as_ref().filter(|_| worst < Standing::Full)
             && let Some((client, manner)) = table.doubtful_member(place, origin)
             && (!policy.authorizer.permits(client, Action::Subscribe, insertion.message.topic(), manner)
-                || policy.authorizer.revocation(client, Action::Subscribe).is_some())
+                || policy.authorizer.revocation(client, Remnant::GroupMember).is_some())
         {
             return Some(Standing::Full);
         }

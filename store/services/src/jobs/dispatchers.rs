@@ -230,7 +230,6 @@ impl Dispatchers {
     }
 
     fn report(&self, ((tenant, name), queue): (&QueueName, &Queue)) -> JobReport {
-        let mut active = queue.workers.values().filter(|offer| offer.window > 0);
         let trouble = |it: &Running| {
             let trouble = it.machine.as_ref()?.trouble().or(it.is_crowded.then_some(Trouble::Crowded))?;
             Some((it.partition.clone(), trouble))
@@ -238,8 +237,7 @@ impl Dispatchers {
         JobReport {
             tenant: tenant.clone(),
             queue: name.clone(),
-            workers: active.clone().count(),
-            has_qos_0: active.any(|offer| !offer.acknowledges),
+            workers: queue.workers.values().filter(|offer| offer.window > 0).count(),
             troubles: queue.dispatchers.values().filter_map(|number| trouble(&self.running[number])).collect(),
         }
     }
@@ -332,7 +330,10 @@ impl Dispatchers {
         let terms_of = |(tenant, name): &QueueName| catalog.terms(tenant, name);
         let mut outdated = Vec::new();
         for running in self.running.values_mut().filter(|it| which.has(&it.queue.0, &it.queue.1)) {
-            match terms_of(&running.queue).filter(|_| inbox.term(cx, running.range) == Some(running.me.term)) {
+            let is_current = inbox.term(cx, running.range) == Some(running.me.term)
+                && !catalog.is_waiting(&running.queue.0, &running.partition);
+            match terms_of(&running.queue).filter(|terms| is_current && terms.keeps_order == running.terms.keeps_order)
+            {
                 Some(terms) => {
                     running.terms = terms;
                     running.machine.iter_mut().for_each(|machine| machine.set_terms(terms));
@@ -345,7 +346,8 @@ impl Dispatchers {
             for found in inbox.table(cx, range).partitions(which) {
                 let name = (found.tenant, found.id.queue.as_str().into());
                 let Some((queue, terms)) = self.queues.get_mut(&name).zip(terms_of(&name)) else { continue };
-                if queue.workers.is_empty() || queue.dispatchers.contains_key(&found.id.share) {
+                let has_dispatcher = queue.dispatchers.contains_key(&found.id.share);
+                if queue.workers.is_empty() || has_dispatcher || catalog.is_waiting(&name.0, &found.id) {
                     continue;
                 }
                 self.last_number += 1;

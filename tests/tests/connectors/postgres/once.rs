@@ -104,6 +104,7 @@ fn a_frozen_reader_does_not_block_another() {
     let backup = back_up(&old);
     old.signal(libc::SIGSTOP);
     Api::of(&new).ctl(&["restore", &backup], 0);
+    Api::of(&new).ctl(&["connector", "resume", "--all"], 0);
     until_waiting(&server, "transactionid");
     server.sql(OPEN_GATE);
     until_empty(&new, NAME);
@@ -147,6 +148,7 @@ fn a_restored_backup_repeats_and_skips_nothing() {
     Api::of(&new).ctl(&["restore", &backup], 0);
     publish_numbers(&new, 70..80);
     Api::of(&new).ctl(&["restore", &backup, "--force"], 0);
+    Api::of(&new).ctl(&["connector", "resume", "--all"], 0);
     publish_numbers(&new, 80..90);
     until_queue(&new, NAME, |queue| queue["messages"] == 70);
     reconfigure(&new, "paused = true", "");
@@ -185,7 +187,7 @@ fn a_copied_cluster_starts_paused_and_hides_no_row_of_its_original() {
 
     publish_numbers(&copy, 30..70);
     let copy = copy.crash().restart();
-    assert_eq!(until_state(&copy, NAME, "paused", "is a copy")["messages"], 40);
+    assert_eq!(until_state(&copy, NAME, "paused", "a copy")["messages"], 40);
     Api::of(&copy).ctl(&["connector", "resume", NAME], 0);
     until_empty(&copy, NAME);
     reconfigure(&original, "paused = true", "");
@@ -193,7 +195,7 @@ fn a_copied_cluster_starts_paused_and_hides_no_row_of_its_original() {
     assert_eq!(server.sql(COUNT), "70|70");
 
     let copy_of_copy = copy.stop().begin_with(&["--as-new-cluster", "second"]).until_ready();
-    until_state(&copy_of_copy, NAME, "paused", "is a copy");
+    until_state(&copy_of_copy, NAME, "paused", "a copy");
 }
 
 /// A trigger sees each element once and in order. After a restore, nothing is applied again and no dead letter is lost.
@@ -226,6 +228,7 @@ fn each_record_of_an_upsert_takes_effect_once() {
 
     let new = nodes::one(&toml, &[]);
     Api::of(&new).ctl(&["restore", &backup], 0);
+    Api::of(&new).ctl(&["connector", "resume", "--all"], 0);
     until_queue(&new, NAME, |queue| queue["dead_letters"] == 2 && queue["messages"] == 0);
     assert_eq!(server.sql("TABLE latest ORDER BY 1"), "a|9\nb|4");
     server.sql(r#"ALTER TABLE latest DROP CONSTRAINT "latest_it's\_check""#);

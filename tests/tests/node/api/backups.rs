@@ -46,6 +46,20 @@ fn a_directory_keeps_the_newest_backups_and_a_failed_one_removes_none() {
 }
 
 #[test]
+fn the_backups_of_an_empty_cluster_replace_none_of_another_and_a_restore_does_not_choose_them() {
+    let ((node, api), empty) = (node_with_a_message(), Broker::start(1, ""));
+    let [directory, file] = ["backups", "last"].map(|name| node.dir.join(name).to_string_lossy().into_owned());
+    api.ctl(&["backup", &directory, "--keep", "1"], 0);
+    api.ctl(&["backup", &file], 0);
+    let (api, node) = (Api::of(&empty), node.crash().restart());
+    (0..2).for_each(|_| _ = api.ctl(&["backup", &directory, "--keep", "1"], 0));
+    assert_eq!(std::fs::read_dir(&directory).expect("it exists").count(), 2);
+    assert!(api.ctl(&["backup", &file, "--force"], 1).contains("another cluster"));
+    assert!(api.ctl(&["restore", &directory], 1).contains("name the file"));
+    Api::of(&node).ctl(&["backup", &file, "--force"], 0);
+}
+
+#[test]
 fn a_backup_goes_through_pipes_and_one_that_is_cut_short_has_no_effect() {
     let (_source, source) = node_with_a_message();
     let backup = source.ctl(&["backup", "-"], 0);

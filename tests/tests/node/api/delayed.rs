@@ -128,10 +128,78 @@ fn rules_apply_to_the_topic_and_a_right_that_has_ended_ends_the_messages() {
         assert_eq!(sender.publish_acked(&format!("$delayed/{due}/lamp"), user.as_bytes()), Reason::SUCCESS);
     }
     api.ok("DELETE /user", &json!({ "tenant": "acme", "user": "removed" }));
-    api.ok("PUT /rules", &json!({ "tenant": "acme", "scope": "user", "name": "denied", "rules": ["deny all lamp"] }));
+    let rules = json!({ "tenant": "acme", "scope": "user", "name": "denied", "rules": ["deny all lamp"] });
+    assert!(api.ok("PUT /rules", &rules)["warnings"].to_string().contains("deny now: 1;"));
     assert_eq!(text(&reader.recv_publish()), "lamp=kept");
     reader.expect_silence();
-    assert_eq!(broker.metric("bifro_dropped_delayed_total"), 2.0);
+    assert_eq!(broker.metric("bifro_dropped_delayed_total"), 1.0, "the other one was cancelled");
+}
+
+#[test]
+fn a_new_password_keeps_the_messages_and_the_removal_from_a_file_ends_them() {
+    let (broker, api) = node();
+    let mut reader = listener(&broker, "lamp");
+    let rotated = Device::add(&api, "default", "rotated").connect(broker.tcp()).expect("its secret");
+    let in_file = |user| connect(&broker, &of_user(user, ConnectOptions::new(V5, user)));
+    let mut senders = [("rotated", rotated), ("alice", in_file("alice")), ("ann", in_file("acme/ann"))];
+    let due = UNIX_EPOCH.elapsed().expect("after 1970").as_secs() + 6;
+    for (user, sender) in &mut senders {
+        assert_eq!(sender.publish_acked(&format!("$delayed/{due}/lamp"), user.as_bytes()), Reason::SUCCESS);
+    }
+    let changed = api.ok("PATCH /user", &json!({ "user": "rotated", "generate_secret": true }));
+    assert!(changed["notice"].as_str().is_some_and(|it| it.contains("wait: 1; to cancel them")), "{changed}");
+    let file = broker.dir.join("passwords");
+    let of_zoe = std::fs::read_to_string(&file).expect("it exists").lines().last().expect("a line").to_owned();
+    std::fs::write(file, of_zoe.replace("zenith/zoe", "alice")).expect("it is the test's");
+    broker.reload();
+    senders.iter_mut().for_each(|(_, sender)| sender.expect_disconnect(Reason::NOT_AUTHORIZED));
+    assert_eq!([(); 2].map(|()| text(&reader.recv_publish())), ["lamp=rotated", "lamp=alice"]);
+    broker.wait_for_metric("bifro_dropped_delayed_total", |dropped| dropped == 1.0);
+}
+
+#[test]
+fn the_end_of_a_user_cancels_its_messages_and_says_how_many() {
+    let (broker, api) = node();
+    for user in ["disabled", "deleted", "banned", "suspended", "stolen"] {
+        let mut sender = Device::add(&api, "acme", user).connect(broker.tcp()).expect("its secret");
+        [600, 9_000].into_iter().for_each(|delay| _ = sender.publish_acked(&format!("$delayed/{delay}/{user}"), b""));
+    }
+    for (operation, fields, count) in [
+        ("PATCH /user", json!({ "tenant": "acme", "user": "disabled", "disabled": true }), 2),
+        ("DELETE /user", json!({ "tenant": "acme", "user": "deleted" }), 2),
+        ("POST /bans", json!({ "kind": "user", "value": "banned" }), 2),
+        ("POST /bans", json!({ "tenant": "acme", "kind": "user", "value": "suspended", "duration_s": 3_600 }), 1),
+    ] {
+        assert_eq!(api.ok(operation, &fields)["notice"], format!("delayed messages cancelled: {count}"), "{fields}");
+    }
+    assert_eq!(waiting(&api, &json!({ "tenant": "acme", "user": "stolen" })), ["stolen"; 2]);
+    assert!(
+        api.ctl(&["delayed", "cancel", "--tenant", "acme", "--user", "stolen", "--yes"], 0).contains("cancelled: 2")
+    );
+    assert_eq!(waiting(&api, &json!({ "tenant": "acme" })), ["suspended"]);
+}
+
+#[test]
+fn a_message_that_has_expired_since_it_was_due_is_not_sent() {
+    let (broker, api) = node();
+    let options = of_user("acme/ann", kept("lamp"));
+    let mut lamp = subscribed(&broker, &options, "#");
+    let due = UNIX_EPOCH.elapsed().expect("after 1970").as_secs() + 3;
+    for (payload, expiry_s) in [("expired", 2), ("lasting", 600)] {
+        lamp.publish_with(
+            &format!("$delayed/{due}/lamp"),
+            payload.as_bytes(),
+            QoS::AtLeastOnce,
+            false,
+            &[&[0x02][..], &u32::to_be_bytes(expiry_s)].concat(),
+        );
+        lamp.recv();
+    }
+    api.ctl(&["tenants", "suspend", "acme"], 0);
+    bifro_tests::until("it has expired", || UNIX_EPOCH.elapsed().expect("after 1970").as_secs() > due + 2);
+    api.ctl(&["tenants", "resume", "acme"], 0);
+    assert_eq!(text(&connect(&broker, &options).recv_publish()), "lamp=lasting");
+    assert_eq!(broker.metric("bifro_dropped_delayed_total"), 1.0);
 }
 
 #[test]

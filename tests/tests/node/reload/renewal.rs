@@ -157,6 +157,28 @@ fn a_revoked_certificate_or_a_removed_ca_ends_open_connections_without_their_wil
     stays.expect_silence();
 }
 
+#[test]
+fn delayed_messages_outlast_the_renewal_of_a_certificate_or_a_ca_but_not_a_revocation() {
+    let site = Mutual::start(Authority::new("first"), &[]);
+    let [good, stolen, renewed, foreign] =
+        [&site.ca, &site.ca, &site.ca, &site.second].map(|ca| ca.issue("one name", &[], false));
+    let mut reader = site.login(site.open(), &good).expect("admitted");
+    reader.subscribe("lamp", QoS::AtLeastOnce);
+    let senders = [(&stolen, "stolen"), (&renewed, "renewed"), (&foreign, "foreign")].map(|(identity, payload)| {
+        let mut sender = site.login(site.open(), identity).expect("admitted");
+        sender.publish_acked("$delayed/5/lamp", payload.as_bytes());
+        sender
+    });
+    site.write("crl.pem", &site.ca.revoke_and_supersede(&[&stolen], &[&renewed]));
+    site.write("ca.pem", &site.ca.pem());
+    site.broker.reload();
+    senders.into_iter().for_each(|mut sender| sender.expect_disconnect(Reason::NOT_AUTHORIZED));
+    for payload in ["renewed", "foreign"] {
+        assert!(reader.recv_publish().bytes().ends_with(payload.as_bytes()), "{payload}");
+    }
+    assert_eq!(site.broker.metric("bifro_dropped_delayed_total"), 1.0);
+}
+
 /// The first listener loses the CA, the second stays as it is, and the third gets another port.
 #[test]
 fn a_ca_that_is_removed_from_one_listener_ends_only_the_waiting_wills_of_that_one() {

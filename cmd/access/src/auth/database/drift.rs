@@ -15,7 +15,9 @@ pub enum Drift {
     Widened,
     /// It may have lost a right. These are its rules now.
     Narrowed(Box<[Rule]>),
-    /// The database does not confirm its password.
+    /// The database does not confirm the login, but may still have its user: with another password, or unusable rows.
+    Unconfirmed,
+    /// The database no longer has its user.
     Revoked,
 }
 
@@ -28,9 +30,14 @@ impl Drift {
         }
     }
 
+    /// Whether the database no longer confirms the password of the login.
+    pub const fn ends_login(&self) -> bool {
+        matches!(self, Self::Unconfirmed | Self::Revoked)
+    }
+
     /// Whether the change leaves `client` its right to publish to `topic`, with each QoS and retain flag.
     pub fn spares(&self, acl: &dyn Authorizer, client: &ClientInfo, topic: &str) -> bool {
-        let Self::Narrowed(rules) = self else { return *self != Self::Revoked };
+        let Self::Narrowed(rules) = self else { return !self.ends_login() };
         // The values of placeholders follow the receipt.
         let values = client.rules.iter().skip_while(|rule| notes::read(rule, notes::DATABASE).is_none());
         let (own, _) = notes::split_at_rows(&client.rules);

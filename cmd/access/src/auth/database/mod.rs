@@ -177,14 +177,19 @@ impl Database {
 
     pub(super) async fn drift(&self, client: &ClientInfo) -> Result<Drift, CallError> {
         // A session from a backup has none, so its password may have changed.
-        let Some(Receipt(values, [login, _])) = Receipt::of(client) else { return Ok(Drift::Revoked) };
+        let Some(Receipt(values, [login, _])) = Receipt::of(client) else { return Ok(Drift::Unconfirmed) };
         if let ([_, ..], rows) = notes::split_at_rows(&client.rules) {
             let found = self.queue.run(&client.tenant, self.look_up_rules(&values)).await?;
-            return Ok(found.map_or(Drift::Revoked, |found| Drift::between(rows, &found.rules)));
+            return Ok(found.map_or(Drift::Unconfirmed, |found| Drift::between(rows, &found.rules)));
         }
         let found = self.queue.run(&client.tenant, self.look_up(&values)).await?;
-        let found = found.ok().flatten().filter(|found| digests(&found.account)[0] == login);
-        Ok(found.map_or(Drift::Revoked, |found| Drift::between(&client.rules, &found.account.rules)))
+        Ok(match found {
+            Ok(None) => Drift::Revoked,
+            Ok(Some(found)) if digests(&found.account)[0] == login => {
+                Drift::between(&client.rules, &found.account.rules)
+            }
+            Ok(Some(_)) | Err(_) => Drift::Unconfirmed,
+        })
     }
 
     async fn look_up(&self, values: &Values) -> Result<Lookup, CallError> {

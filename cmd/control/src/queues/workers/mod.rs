@@ -3,7 +3,7 @@
 
 use super::partitions::{PartitionKey, call_leader, check, check_revision};
 use super::status::{Condition, Status};
-use super::{QueueKey, Queues};
+use super::{QueueKey, Queues, relayout};
 use crate::calls::Call;
 use crate::{Control, lock};
 use bifro_api_types::Problem;
@@ -19,32 +19,22 @@ use std::sync::{Arc, Mutex};
 
 calls! { SkipJob = "skip_job" }
 
-pub(super) const QOS_0: &str =
-    "a worker has subscribed with QoS 0, so what it has not handled is lost when it ends: use QoS 1";
-
 const LETTERS_FULL: &str = "there is no room for more dead letters: replay or purge them, or raise max_mib";
 
 const CROWDED: &str = "so many jobs wait for busy keys that free workers cannot get later ones: \
                        use more keys or more partitions, or look for a slow worker";
 
-/// The workers of a queue, on all nodes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Staff {
-    pub(super) count: usize,
-    pub(super) has_qos_0: bool,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Workers {
     /// The digest of the catalog that the shards have.
     installed: tokio::sync::Mutex<Option<u64>>,
-    /// As of the last round.
-    staff: Mutex<BTreeMap<QueueKey, Staff>>,
+    /// The number of workers on all nodes, as of the last round.
+    staff: Mutex<BTreeMap<QueueKey, usize>>,
     troubles: Mutex<BTreeMap<PartitionKey, Trouble>>,
 }
 
 impl Workers {
-    pub(super) fn of(&self, queue: &QueueKey) -> Staff {
+    pub(super) fn of(&self, queue: &QueueKey) -> usize {
         lock(&self.staff).get(queue).copied().unwrap_or_default()
     }
 }
@@ -57,8 +47,11 @@ pub(super) async fn install(queues: &Queues) {
         return;
     }
     let copy_mark = queues.directory.copy_mark().map_or(0, |mark| mark.0);
-    let mut jobs = JobCatalog { queues: BTreeMap::new(), copy_mark };
-    for (QueueKey { tenant, name }, it) in catalog.declared() {
+    let mut jobs = JobCatalog { copy_mark, ..JobCatalog::default() };
+    for (key @ QueueKey { tenant, name }, it) in catalog.declared() {
+        if relayout::is_marked(queues, key) {
+            jobs.waiting.extend(it.shape.partitions().map(|id| (tenant.clone(), id)));
+        }
         let consumer = match it.definition.connector() {
             Some(_) => Consumer::Connector,
             None => Consumer::Workers(it.shape.jobs, it.shape.terms.filters.clone()),
@@ -76,13 +69,10 @@ pub(super) async fn run(control: &Arc<Control>) {
     let command = |reply| AdminCommand::Store(StoreCommand::Jobs(JobCommand::Report(reply)));
     let Ok(shards) = control.local.shards.ask_all(SHARD_TIMEOUT, command).await else { return };
     let (mut staff, mut all_troubles, workers) = (BTreeMap::new(), BTreeMap::new(), &control.queues.workers);
-    for JobReport { tenant, queue, workers: count, has_qos_0, troubles } in shards.into_iter().flatten() {
+    for JobReport { tenant, queue, workers: count, troubles } in shards.into_iter().flatten() {
         let keyed = |(id, trouble)| (PartitionKey { tenant: tenant.to_string(), id }, trouble);
         all_troubles.extend(troubles.into_iter().map(keyed));
-        staff.insert(QueueKey { tenant: tenant.to_string(), name: queue.to_string() }, Staff { count, has_qos_0 });
-    }
-    for (key, _) in staff.iter().filter(|(key, now)| now.has_qos_0 && !workers.of(key).has_qos_0) {
-        tracing::warn!(tenant = key.tenant, queue = key.name, "{QOS_0}");
+        staff.insert(QueueKey { tenant: tenant.to_string(), name: queue.to_string() }, count);
     }
     *lock(&workers.staff) = staff;
     let mut before = lock(&workers.troubles);
@@ -101,7 +91,7 @@ pub(super) fn condition(queues: &Queues, partition: &PartitionKey) -> Condition 
         Some(Trouble::Retrying(Some(failure))) => (QueueState::Retrying, Some(format!("a job is retried: {failure}"))),
         Some(Trouble::Retrying(None)) => (QueueState::Retrying, Some("a job is retried".to_owned())),
         Some(Trouble::Crowded) => (QueueState::Running, Some(CROWDED.to_owned())),
-        None if queues.workers.of(&partition.queue()).count == 0 => {
+        None if queues.workers.of(&partition.queue()) == 0 => {
             return Condition::idle(QueueState::Waiting, None);
         }
         None => (QueueState::Running, None),

@@ -172,6 +172,12 @@ impl TlsCell {
         tls.offer.trust.as_ref().is_some_and(|trust| trust.revokes(reliance))
     }
 
+    /// Whether the lists give `superseded` as the reason for each of these certificates that they revoke.
+    pub fn has_renewed(&self, reliance: &Reliance) -> bool {
+        let tls = self.tls.read().unwrap_or_else(PoisonError::into_inner);
+        tls.offer.trust.as_ref().is_some_and(|trust| trust.has_renewed(reliance))
+    }
+
     /// The CAs of clients that are in use.
     pub fn authorities(&self) -> Vec<Fingerprint> {
         self.tls.read().unwrap_or_else(PoisonError::into_inner).authorities().collect()

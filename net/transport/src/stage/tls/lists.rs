@@ -17,6 +17,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{DistributionPointName, IssuingDistributionPoint, ParsedExtension};
 use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
+use x509_parser::x509::ReasonCode;
 
 /// What revocation lists know a certificate by.
 pub(super) fn issuer_and_serial(certificate: &X509Certificate<'_>) -> Fingerprint {
@@ -90,6 +91,8 @@ struct List {
     exempt: Vec<Fingerprint>,
     scope: Scope,
     revoked: HashSet<Fingerprint>,
+    /// The revoked certificates whose reason is that a newer one replaces them.
+    superseded: HashSet<Fingerprint>,
     begins_s: i64,
     ends_s: i64,
 }
@@ -112,6 +115,8 @@ impl List {
                 return Err(file.fault(format!("is from {issuer_name}, {problem}")));
             }
         };
+        let entries = list.iter_revoked_certificates();
+        let superseded = entries.filter(|it| it.reason_code().is_some_and(|(_, why)| why == ReasonCode::Superseded));
         Ok(Self {
             file: file.name.clone(),
             issuer: issuer.into(),
@@ -121,6 +126,7 @@ impl List {
             exempt: Vec::new(),
             scope: Scope::of(&list).map_err(|problem| file.fault(problem))?,
             revoked: list.iter_revoked_certificates().map(|it| Fingerprint::of(&[issuer, it.raw_serial()])).collect(),
+            superseded: superseded.map(|it| Fingerprint::of(&[issuer, it.raw_serial()])).collect(),
             begins_s: list.last_update().timestamp(),
             ends_s: list.next_update().map_or(i64::MAX, |time| time.timestamp()),
         })
@@ -183,6 +189,14 @@ impl Lists {
     pub(super) fn revoke(&self, reliance: &Reliance) -> bool {
         let has_one = |list: &List| reliance.certificates.iter().any(|it| list.revoked.contains(it));
         self.all.iter().any(|list| has_one(list) && list.binds(reliance))
+    }
+
+    /// Whether `superseded` is the reason for each of these certificates that a list revokes.
+    pub(super) fn supersede(&self, reliance: &Reliance) -> bool {
+        let has_other_reason = |list: &List| {
+            reliance.certificates.iter().any(|it| list.revoked.contains(it) && !list.superseded.contains(it))
+        };
+        !self.all.iter().any(|list| list.binds(reliance) && has_other_reason(list))
     }
 
     /// Checks that the lists can speak for each certificate of a verified `path`, which begins with the client's.

@@ -140,6 +140,10 @@ impl Trust {
         self.lists.revoke(reliance) || reliance.authorities.iter().any(|it| self.revoked_authorities.contains(it))
     }
 
+    pub(super) fn has_renewed(&self, reliance: &Reliance) -> bool {
+        self.lists.supersede(reliance) && !reliance.authorities.iter().any(|it| self.revoked_authorities.contains(it))
+    }
+
     pub(super) fn authorities(&self) -> impl Iterator<Item = Fingerprint> {
         self.authorities.0.iter().map(|it| it.fingerprint)
     }

@@ -27,7 +27,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::delayed::{ClockLead, DelayedId};
+use bifro_core::delayed::{ClockLead, DelayedId, DueMessage};
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::Slot;
 use bifro_core::message::Message;
@@ -281,7 +281,8 @@ impl InboxTable {
                 && let Some((id, delayed)) = schedule.begin_next(now, window, range)
             {
                 let stored = internal(InternalKind::Delayed(id), id <= schedule.inherited);
-                effects.push(InboxEffect::DelayedDue(Box::new((delayed, stored))));
+                let expiry_at = delayed.lifetime.map(|lifetime| schedule.expiry_at(id, lifetime));
+                effects.push(InboxEffect::DelayedDue(Box::new(DueMessage { delayed, expiry_at, stored })));
                 self.schedules.changed.insert(index);
             }
             effects.extend(schedule.note_hold(now, window).map(InboxEffect::Event));

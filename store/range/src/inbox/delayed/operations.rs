@@ -25,11 +25,12 @@ pub(super) struct Operation {
 }
 
 impl InboxTable {
-    /// The number of a tenant's waiting messages, and the next tenant by name that has a schedule.
+    /// About how many messages a tenant has, but 0 only if it has none; and the next tenant that has a schedule.
     pub fn delayed_of(&self, tenant: &TenantName) -> (u64, Option<&TenantName>) {
         let Schedules { by_tenant, all, .. } = &self.schedules;
         let next = by_tenant.range::<TenantName, _>((Bound::Excluded(tenant), Bound::Unbounded)).next();
-        (by_tenant.get(tenant).map_or(0, |index| all[index].waiting.0), next.map(|(name, _)| name))
+        // The count omits the messages that are being sent.
+        (by_tenant.get(tenant).map_or(0, |index| all[index].waiting.0.max(1)), next.map(|(name, _)| name))
     }
 
     /// Begins an operation on the delayed messages of a tenant. The table must be durable.
@@ -54,10 +55,8 @@ impl Schedule {
     pub(super) fn begin_operation(&mut self, calendar: Calendar) -> Option<InboxEffect> {
         let mut operation = self.operations.pop_front_if(|_| self.reading.is_none())?;
         let (spans, limit) = match &mut operation.op {
-            DelayedOp::List(scan) | DelayedOp::Cancel(scan) => {
-                let from = scan.from.max(self.begun.next());
-                ([self.keys(from, scan.to.map(|to| to.max(from)))].into(), scan.limit.max(1))
-            }
+            DelayedOp::List(scan) | DelayedOp::Cancel(scan) => self.span_of(scan, self.begun.next()),
+            DelayedOp::Export(scan) => self.span_of(scan, self.first_stored()),
             DelayedOp::Restore(all) => {
                 all.iter_mut().for_each(|it| it.id.due = self.clock.time(calendar.moment(it.due_at)));
                 bifro_core::sort::by_key(all, |it| it.id);
@@ -69,6 +68,12 @@ impl Schedule {
         Some(InboxEffect::ReadDelayed { schedule: self.index, spans, limit })
     }
 
+    /// The records that a scan reads if it passes over those before `first`, and how many at most.
+    fn span_of(&self, scan: &DelayedScan, first: DelayedId) -> (Vec<Span>, usize) {
+        let from = scan.from.max(first);
+        ([self.keys(from, scan.to.map(|to| to.max(from)))].into(), scan.limit.max(1))
+    }
+
     /// Ends an operation with the messages that it has read. Returns `None` if it must read more.
     pub(super) fn end_operation(
         &mut self,
@@ -78,9 +83,12 @@ impl Schedule {
         changes: &mut Changes,
     ) -> Option<InboxEffect> {
         let outcome = match op {
-            DelayedOp::List(scan) => DelayedOutcome::Done(self.select(calendar, &scan, page), next),
+            DelayedOp::List(scan) => DelayedOutcome::Done(self.select(calendar, &scan, self.begun, page), next),
+            DelayedOp::Export(scan) => {
+                DelayedOutcome::Done(self.select(calendar, &scan, DelayedId::default(), page), next)
+            }
             DelayedOp::Cancel(scan) => {
-                let selected = self.select(calendar, &scan, page);
+                let selected = self.select(calendar, &scan, self.begun, page);
                 selected.iter().for_each(|it| self.cancel(it.id, &it.delayed, range, changes));
                 DelayedOutcome::Done(selected, next)
             }
@@ -89,6 +97,10 @@ impl Schedule {
                 all.retain(|it| page.binary_search_by_key(&it.id, |(id, _)| *id).is_err());
                 let has_room = all.iter().all(|WaitingMessage { id, due_at, delayed }| {
                     let new = self.next_id(now, calendar, Delay::Until(*due_at), range);
+                    // An overdue message is due now, and has used up a part of its lifetime.
+                    let overdue = calendar.date(now).since(*due_at);
+                    let lifetime = delayed.lifetime.map(|lifetime| lifetime.saturating_sub(overdue));
+                    let delayed = &DelayedMessage { lifetime, ..delayed.clone() };
                     self.add(if new.due == id.due { *id } else { new }, delayed, range, changes)
                 });
                 if has_room && !rest.is_empty() {
@@ -105,15 +117,17 @@ impl Schedule {
         &self,
         calendar: Calendar,
         scan: &DelayedScan,
+        after: DelayedId,
         page: Vec<(DelayedId, DelayedMessage)>,
     ) -> Vec<WaitingMessage> {
         let is_meant = |topic: &str| scan.filter.as_deref().is_none_or(|filter| filter_matches(filter, topic));
         let mut selected = Vec::new();
         for (id, delayed) in page {
-            if id > self.begun && is_meant(delayed.message.topic()) {
+            if id > after && is_meant(delayed.message.topic()) {
                 selected.push(WaitingMessage { id, due_at: calendar.date(self.clock.moment(id.due)), delayed });
             }
         }
+        selected.retain(|waiting| scan.selection.as_ref().is_none_or(|selection| selection.has(waiting)));
         selected
     }
 }

@@ -30,6 +30,7 @@ use bifro_core::overflow::QueueLimit;
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::{Calendar, Instant, earlier};
+use core::time::Duration;
 
 /// A due message on its way.
 #[derive(Clone, Copy, Debug)]
@@ -111,12 +112,9 @@ impl Schedule {
     }
 
     pub(super) fn write(&self, writer: &mut Writer<'_>, now: Instant, calendar: Calendar) {
-        let stored = self.sending.iter().find(|(_, it)| it.is_stored).map(|(id, _)| *id);
-        // A read from here on passes no deleted records.
-        let first = stored.or(self.ready.front().map(|(id, _)| *id)).or(self.unread).unwrap_or(self.begun.next());
         writer.bytes(self.tenant.as_bytes());
         self.clock.write(writer, now, calendar);
-        let ids = [first, self.begun].into_iter().flat_map(|id| [id.due, id.number]);
+        let ids = [self.first_stored(), self.begun].into_iter().flat_map(|id| [id.due, id.number]);
         ids.chain([self.last, self.waiting.0, self.waiting.1]).for_each(|number| writer.u64(number));
     }
 
@@ -251,6 +249,18 @@ impl Schedule {
     /// When a message is surely due.
     fn due_at(&self, id: DelayedId, ClockLead { known, unknown }: ClockLead) -> Instant {
         self.clock.moment(id.due) + if id.arrival() <= self.last_inherited { known + unknown } else { known }
+    }
+
+    /// When the lifetime of a message ends. The sum comes first, because an instant cannot name a time that is long
+    /// past.
+    pub(super) const fn expiry_at(&self, id: DelayedId, lifetime: Duration) -> Instant {
+        self.clock.moment(id.due.saturating_add(lifetime.as_micros() as u64))
+    }
+
+    /// No stored message has a smaller id. A read from here on passes no deleted records.
+    pub(super) fn first_stored(&self) -> DelayedId {
+        let sending = self.sending.iter().find(|(_, it)| it.is_stored).map(|(id, _)| *id);
+        sending.or(self.ready.front().map(|(id, _)| *id)).or(self.unread).unwrap_or(self.begun.next())
     }
 
     /// The setting because of which no message may begin. Receivers refuse none that has, so this is the only brake.

@@ -24,6 +24,9 @@ struct Rig {
     /// Payloads that were sent. A repetition ends with `!`.
     sent: Vec<String>,
     internals: Vec<StoredPublish>,
+    /// The Message Expiry Interval of new messages, and when the sent ones expire.
+    lifetime: Option<Duration>,
+    expiries: Vec<Instant>,
     outcome: Option<DelayedOutcome>,
 }
 
@@ -49,6 +52,8 @@ impl Rig {
             read: None,
             sent: vec![],
             internals: vec![],
+            lifetime: None,
+            expiries: vec![],
             outcome: None,
         }
     }
@@ -76,9 +81,10 @@ impl Rig {
         for effect in effects {
             match effect {
                 InboxEffect::DelayedDue(due) => {
-                    let payload = str::from_utf8(due.0.message.payload()).expect("text");
-                    self.sent.push(format!("{payload}{}", if due.1.is_repeated { "!" } else { "" }));
-                    self.internals.push(due.1);
+                    let payload = str::from_utf8(due.delayed.message.payload()).expect("text");
+                    self.sent.push(format!("{payload}{}", if due.stored.is_repeated { "!" } else { "" }));
+                    self.internals.push(due.stored);
+                    self.expiries.extend(due.expiry_at);
                 }
                 InboxEffect::ReadDelayed { schedule, spans, .. } => {
                     assert!(self.read.replace((schedule, Page::read_all(&self.records, &spans))).is_none());
@@ -132,8 +138,9 @@ impl Rig {
 
     fn offer(&mut self, delay: Delay, payload: &str, origin: Option<Origin>) -> bool {
         let (message, tenant) = (message(payload, QoS::ExactlyOnce), self.tenant.clone());
-        let envelope = DelayEnvelope::new(delay, &message.view(), &client("c"), self.now, self.now);
-        let envelope = envelope.around(&message.view()).to_message();
+        let view = MessageView { expiry_at: self.lifetime.map(|lifetime| self.now + lifetime), ..message.view() };
+        let envelope = DelayEnvelope::new(delay, &view, &client("c"), self.now, self.now);
+        let envelope = envelope.around(&view).to_message();
         self.step(|table, now, effects| table.delay(now, TO, &tenant, (&envelope, origin), effects))
     }
 
@@ -153,7 +160,7 @@ impl Rig {
         let (mut all, mut next) = (vec![], Some(DelayedId::default()));
         while let Some(from) = next {
             let some;
-            (some, next) = self.operate(op(DelayedScan { from, to: None, limit: 3, filter: None }));
+            (some, next) = self.operate(op(DelayedScan { from, to: None, limit: 3, filter: None, selection: None }));
             all.extend(some);
         }
         all
@@ -161,6 +168,29 @@ impl Rig {
 }
 
 const NONE: [&str; 0] = [];
+
+#[test]
+fn the_expiry_of_an_overdue_message_counts_from_its_due_time_also_after_a_restore() {
+    let mut rig = Rig { lifetime: Some(Duration::from_secs(60)), ..Rig::new() };
+    rig.delay(10, "late");
+    let mut restored = Rig { now: at(START + 30), ..Rig::new() };
+    restored.operate(DelayedOp::Restore(rig.walk(DelayedOp::Export)));
+    for mut rig in [rig.successor(0), restored] {
+        assert_eq!(rig.drain(40), ["late"]);
+        assert_eq!(rig.expiries, [at(START + 70)]);
+    }
+}
+
+#[test]
+fn a_backup_has_a_due_message_until_its_receivers_have_it() {
+    let mut rig = Rig::new();
+    rig.delay(10, "due");
+    assert_eq!(rig.run_to(11), ["due"]);
+    assert_eq!([rig.walk(DelayedOp::List).len(), rig.walk(DelayedOp::Export).len()], [0, 1]);
+    assert_eq!(rig.table.delayed_of(&rig.tenant.name).0, 1);
+    rig.finish_all();
+    assert!(rig.walk(DelayedOp::Export).is_empty());
+}
 
 #[test]
 fn a_clock_that_may_be_ahead_waits_longer_and_most_for_the_messages_of_an_earlier_leader() {

@@ -6,8 +6,8 @@
 //!    ▲◄─ returned, or its worker ended ──┤                       ▲ commit
 //!    └─────── Pausing ◄───── failed ─────┴─ failed for good ─► Dying
 //! ```
-//! A worker gets the waiting jobs of a free key together, as far as its window allows. The key is free again when all
-//! of them have ended. So a key is with one worker at a time, and does not stay with a slow one.
+//! A worker gets the waiting jobs of a free key as one run, which is no longer than its window. The key is free again
+//! when all of them have ended. So a key is with one worker at a time, and does not stay with a slow one.
 
 mod storage;
 
@@ -48,7 +48,7 @@ enum State {
     Pausing {
         until: Instant,
     },
-    /// It is in no index. It leaves when its dead letter is durable.
+    /// It leaves when its dead letter is durable. Until then its key waits, because a new leader would retry it.
     Dying,
 }
 
@@ -119,7 +119,7 @@ impl Dispatcher {
         }
     }
 
-    /// The declaration has changed.
+    /// The declaration has changed, but not in [`JobTerms::keeps_order`].
     pub const fn set_terms(&mut self, terms: JobTerms) {
         self.terms = terms;
     }
@@ -218,7 +218,7 @@ impl Dispatcher {
     fn hand_out(&mut self, now: Instant) {
         let mut given = BTreeMap::<WorkerRef, (Vec<Job>, usize)>::new();
         for _ in 0..STEP_MAX {
-            let Some((first, (worker, room))) = self.keys.next_ready().zip(self.pool.next_free()) else { break };
+            let Some((first, (worker, window))) = self.keys.next_ready().zip(self.pool.next_free()) else { break };
             let Open { key, was_returned: goes_first, .. } = self.jobs[&first];
             let (jobs, bytes) = given.entry(worker).or_default();
             let first_bytes = self.jobs[&first].entry.len();
@@ -228,7 +228,7 @@ impl Dispatcher {
             }
             *bytes += first_bytes;
             jobs.push(self.give(now, worker, first, goes_first));
-            let followers = if self.may_fail(first) { 0 } else { room - 1 };
+            let followers = if self.may_fail(first) { 0 } else { window - 1 };
             for _ in 0..followers {
                 let Some(next) = self.keys.first_waiting(key).filter(|&it| !self.may_fail(it)) else {
                     break;
@@ -247,7 +247,7 @@ impl Dispatcher {
         self.orders.extend(given.into_iter().map(|(worker, (jobs, _))| (worker, Order::Take(jobs))));
     }
 
-    /// Such a job goes without the others of its key, so that none overtakes it.
+    /// Such a job is no part of a run, because a suspect must be alone, and the rest would probably be returned.
     fn may_fail(&self, ordinal: u64) -> bool {
         self.jobs[&ordinal].is_suspect || self.failing.contains_key(&ordinal)
     }
@@ -327,34 +327,41 @@ impl Dispatcher {
     }
 
     fn settle(&mut self, ordinal: u64) {
-        self.set_state(ordinal, State::Dying);
+        let job = self.jobs.remove(&ordinal).expect("only an open job is settled");
+        self.leave_state(ordinal, job.key, job.state);
+        self.keys.set(job.key, ordinal, Claim::None);
         self.failing.remove(&ordinal);
         self.dying.remove(&ordinal);
         self.note.settle(ordinal);
-        self.storage.open_bytes -= self.jobs.remove(&ordinal).map_or(0, |job| job.entry.len());
+        self.storage.open_bytes -= job.entry.len();
+    }
+
+    fn leave_state(&mut self, ordinal: u64, key: u64, state: State) {
+        match state {
+            State::Out { worker, is_alone, .. } => self.pool.take_back(worker, key, is_alone),
+            State::Pausing { until } => _ = self.pauses.remove(&(until, ordinal)),
+            State::Waiting | State::Dying => {}
+        }
     }
 
     /// Changes the state of a job, and all that is derived from it.
     fn set_state(&mut self, ordinal: u64, state: State) {
         let job = self.jobs.get_mut(&ordinal).expect("the indexes have only open jobs");
-        match core::mem::replace(&mut job.state, state) {
-            State::Out { worker, is_alone, .. } => self.pool.take_back(worker, is_alone),
-            State::Pausing { until } => _ = self.pauses.remove(&(until, ordinal)),
-            State::Waiting | State::Dying => {}
-        }
+        let (key, before) = (job.key, core::mem::replace(&mut job.state, state));
+        self.leave_state(ordinal, key, before);
         let claim = match state {
             State::Waiting => Claim::Waits,
             State::Out { worker, since, is_alone } => {
-                self.pool.give(since, worker, is_alone);
+                self.pool.give(since, worker, key, is_alone);
                 if Mutation::LeaveKeysFree.is_planted() { Claim::None } else { Claim::Binds }
             }
             State::Pausing { until } => {
                 self.pauses.insert((until, ordinal));
                 Claim::Binds
             }
-            State::Dying => Claim::None,
+            State::Dying => Claim::Binds,
         };
-        self.keys.set(job.key, ordinal, claim);
+        self.keys.set(key, ordinal, claim);
     }
 
     /// Checks the invariants.

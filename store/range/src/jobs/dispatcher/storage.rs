@@ -1,11 +1,11 @@
 //! How a dispatcher reads its partition, and commits what has become of the jobs. One read and one commit can be open.
 
 use super::{Dispatcher, DispatcherEffect, Open, State};
+use crate::jobs::keys::key_of;
 use crate::jobs::limits::{COMMIT_INTERVAL, LETTER_BYTES_MAX, LETTERS_RETRY, OPEN_JOBS_MAX, STEP_MAX};
 use crate::jobs::{JobRef, Order, WorkerRef};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use bifro_core::ids::keyed_hash;
 use bifro_core::queue::{Batch, PartitionEntry, Position, Settlement};
 use bifro_core::time::Instant;
 use core::mem::take;
@@ -135,7 +135,7 @@ impl Dispatcher {
         let job = Open {
             place,
             stamp: entry.id.incarnation ^ entry.id.number,
-            key: keyed_hash(0, &[self.share.key(entry.topic).as_bytes()]),
+            key: if self.terms.keeps_order { key_of(self.share, entry.topic) } else { ordinal },
             entry: buffer[..].into(),
             state: State::Waiting,
             is_suspect,

@@ -115,6 +115,11 @@ fn a_key_is_bound_only_while_it_has_jobs_out() {
 }
 
 #[test]
+fn a_window_counts_keys_and_limits_the_length_of_a_run() {
+    assert_eq!(Rig::new(&[2], "aaabbbc").advance(0), ["read 7", "w0 takes 0 1 3 4"]);
+}
+
+#[test]
 fn a_refused_job_holds_only_its_key_pauses_ever_longer_and_becomes_a_dead_letter() {
     let mut rig = Rig::new(&[1], "aab");
     assert_eq!(rig.advance(0), ["read 3", "w0 takes 0"]);
@@ -125,11 +130,9 @@ fn a_refused_job_holds_only_its_key_pauses_ever_longer_and_becomes_a_dead_letter
     assert_eq!(rig.report(0, id(0, 2), REFUSED).advance(2_999), NOTHING);
     assert_eq!(rig.advance(3_000), ["w0 takes 0#3"]);
     let commit = "commit 1, settled 2..3, dead a: in delivery 3, a worker has refused it with the reason code 0x80";
-    assert_eq!(
-        rig.report(0, id(0, 3), REFUSED).committed(true).advance(3_000),
-        ["w0 forgets [0]", "w0 takes 1", commit]
-    );
+    assert_eq!(rig.report(0, id(0, 3), REFUSED).committed(true).advance(3_000), ["w0 forgets [0]", commit]);
     assert_eq!(rig.dispatcher.trouble(), None);
+    assert_eq!(rig.committed(true).advance(3_000), ["w0 forgets [2, 0, 0]", "w0 takes 1"]);
 }
 
 #[test]

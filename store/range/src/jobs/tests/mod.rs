@@ -13,8 +13,14 @@ use bifro_core::time::Instant;
 use core::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
-const TERMS: JobTerms =
-    JobTerms { ack_timeout: SECOND, deliveries_max: 3, retry_delay: SECOND, window: 64, is_paced: false };
+const TERMS: JobTerms = JobTerms {
+    ack_timeout: SECOND,
+    deliveries_max: 3,
+    retry_delay: SECOND,
+    window: 64,
+    is_paced: false,
+    keeps_order: true,
+};
 const SHARE: Share = Share { partitions: 2, key_level: 0, index: 0 };
 const REFUSED: Fate = Fate::Failed(Failure::Refused(0x80));
 const NOTHING: [&str; 0] = [];
@@ -52,7 +58,7 @@ fn messages_are_as_recorded_and_parts_of_them_are_refused() {
     let fates = [Fate::Done, Fate::Expired, Fate::Returned, Fate::Interrupted, Fate::Suspected, REFUSED];
     let reports =
         Vec::from_iter(fates.into_iter().chain(failures).map(Some).chain([None]).map(|fate| (id(4, 5), fate)));
-    let offer = FromWorker::Offers(Offer { queue: "q".into(), window: 7, acknowledges: true });
+    let offer = FromWorker::Offers(Offer { queue: "q".into(), window: 7 });
     let messages = [offer, FromWorker::Gone("q".into()), FromWorker::Reports { to: from, are_all: true, reports }];
     crate::recorded::check("from-workers", &messages.each_ref().map(FromWorker::encode), |bytes| {
         FromWorker::decode(bytes).ok().map(|message| (format!("{message:?}"), message.encode()))

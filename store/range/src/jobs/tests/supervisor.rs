@@ -10,8 +10,14 @@ use bifro_core::jobs::Departure;
 const CONN: Slot = Slot { index: 1, generation: 1 };
 const NODE: NodeIdx = NodeIdx(1);
 
+/// Each job has its own key.
 fn job(ordinal: u8) -> Job {
-    Job { id: id(ordinal.into(), 1), is_suspect: false, is_on_trial: false, goes_first: false, entry: [ordinal].into() }
+    of_key(&format!("{ordinal}"), ordinal)
+}
+
+fn of_key(key: &str, ordinal: u8) -> Job {
+    let entry = Entries::from_iter([PartitionEntry::new(key, &[ordinal])]).as_bytes().into();
+    Job { id: id(ordinal.into(), 1), is_suspect: false, is_on_trial: false, goes_first: false, entry }
 }
 
 fn describe(effect: SupervisorEffect) -> String {
@@ -23,7 +29,8 @@ fn describe(effect: SupervisorEffect) -> String {
             format!("p{}t{}:{}", to.number, to.term, String::from_iter(reports.into_iter().map(report)))
         }
         SupervisorEffect::Send(handout) => {
-            format!("send {:?}", Vec::from_iter(handout.jobs.iter().map(|job| job.1[0])))
+            let ordinal = |mut entry: &[u8]| PartitionEntry::read(&mut entry).expect("an entry").payload[0];
+            format!("send {:?}", Vec::from_iter(handout.jobs.iter().map(|job| ordinal(&job.1))))
         }
         SupervisorEffect::Dismiss(CONN) => "dismiss".into(),
         other => panic!("{other:?}"),
@@ -39,8 +46,7 @@ impl Rig {
     }
 
     fn with(terms: JobTerms, window: u8, count: u8) -> Self {
-        let (mut rig, offer) =
-            (Self(Supervisor::default()), Offer { queue: "q".into(), window: window.into(), acknowledges: true });
+        let (mut rig, offer) = (Self(Supervisor::default()), Offer { queue: "q".into(), window: window.into() });
         rig.0.set_offers(at(0), CONN, TenantIdx(0), vec![(offer, terms)]);
         assert_eq!(rig.order(0, 1, Order::Greet), [&format!("offers {window}"), "p0t1:"]);
         assert_eq!(rig.order(1, 1, Order::Greet), ["p1t1:"]);
@@ -119,9 +125,37 @@ fn one_missing_answer_is_overdue_while_others_come_and_keeps_its_place_in_the_wi
     assert_eq!(rig.finish(1_200, 0, Fate::Done), ["send [3]"]);
 }
 
+/// The worker has job 0 with its own key, and the first jobs of the runs 1, 2, 3 and 4, 5.
+fn with_runs() -> Rig {
+    let mut rig = Rig::new(8, 1);
+    let jobs = ["a", "a", "a", "b", "b"].into_iter().zip(1..).map(|(key, ordinal)| of_key(key, ordinal));
+    assert_eq!(rig.order(0, 1, Order::Take(jobs.collect())), ["send [1, 4]"]);
+    rig
+}
+
 #[test]
-fn no_unsent_job_overtakes_a_refused_one() {
-    assert_eq!(Rig::new(1, 2).finish(0, 0, REFUSED), ["p0t1: 0 Failed(Refused(128)) 1 Returned"]);
+fn the_next_job_of_a_key_is_sent_when_the_one_before_is_done() {
+    let mut rig = with_runs();
+    assert_eq!(rig.finish(0, 2, Fate::Done), ["p0t1: 4 Done", "send [5]"]);
+    assert_eq!(rig.finish(0, 1, Fate::Expired), ["p0t1: 1 Expired", "send [2]"]);
+    assert_eq!(rig.order(0, 1, Order::Recall), ["p0t1: 3 Returned"]);
+    assert_eq!(rig.finish(0, 4, Fate::Done), ["p0t1: 2 Done"]);
+}
+
+#[test]
+fn no_job_overtakes_a_failed_one_of_its_key_and_other_keys_go_on() {
+    let mut rig = with_runs();
+    assert_eq!(rig.finish(0, 1, REFUSED), ["p0t1: 1 Failed(Refused(128)) 2 Returned 3 Returned"]);
+    assert_eq!(rig.finish(0, 2, Fate::Done), ["p0t1: 4 Done", "send [5]"]);
+}
+
+#[test]
+fn the_rest_of_a_run_ends_with_its_worker_or_its_dispatcher() {
+    let effects = with_runs().call(|supervisor| supervisor.close(at(0), CONN, Departure::Abrupt));
+    assert_eq!(effects, ["offers 0", "p0t1: 2 Returned 3 Returned 5 Returned 0 Suspected 1 Interrupted 4 Interrupted"]);
+    let mut rig = with_runs();
+    assert_eq!(rig.order(0, 2, Order::Greet), ["p0t2: 0 held 1 held 4 held"]);
+    assert_eq!(rig.finish(0, 1, Fate::Done), ["p0t2: 1 Done"]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! - A worker finishes every acknowledged job, or the job is a dead letter. Only a bad job becomes one, and only once.
 //! - While only planned operations happen, no job is repeated, and a bad one gets exactly its deliveries. A key is with
-//!   one worker at a time, and its jobs come in order.
+//!   one worker at a time, and its jobs come in order: each only when the one before is finished or given up.
 
 use super::super::messages::{ConnId, Mark};
 use bifro_core::queue::{Batch, EntryId};
@@ -54,6 +54,12 @@ impl Jobs {
         assert!(count <= most, "a job is repeated although nothing has failed: {mark:?}");
         assert!(other.is_none(), "a key is with two workers: {mark:?} with {conn:?}, and {other:?}");
         assert!(later.is_none(), "{mark:?} comes for the first time after {later:?}");
+        let is_open = |&(it, &count): &(&Mark, &u32)| {
+            let is_retried = self.nature(*it) == Nature::Refused && count < DELIVERIES_MAX;
+            it.topic == mark.topic && (is_retried || self.held.contains_key(it))
+        };
+        let earlier = self.deliveries.range(..mark).find(is_open);
+        assert!(earlier.is_none(), "{mark:?} overtakes a job of its key: {earlier:?}");
         self.deliveries.insert(mark, count);
         self.held.insert(mark, conn);
     }

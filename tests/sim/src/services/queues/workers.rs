@@ -25,6 +25,7 @@ const TERMS: JobTerms = JobTerms {
     retry_delay: Duration::from_millis(10),
     window: 16,
     is_paced: true,
+    keeps_order: true,
 };
 
 /// Mean interval between a worker's attempts to connect.
@@ -55,7 +56,7 @@ impl Simulation {
     pub(super) fn install_catalog(&mut self, place: Place) {
         if self.queues.workers.as_mut().is_some_and(|workers| workers.informed.insert((place.boot, place.shard))) {
             let queues = [(DEFAULT_TENANT.into(), [(NAME.into(), Consumer::Workers(TERMS, Vec::new()))].into())].into();
-            let catalog = Arc::new(JobCatalog { queues, copy_mark: 0 });
+            let catalog = Arc::new(JobCatalog { queues, ..JobCatalog::default() });
             self.command(place, AdminCommand::JobCatalog(catalog, Reply::new(drop)));
         }
     }

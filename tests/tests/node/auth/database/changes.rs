@@ -76,6 +76,22 @@ fn a_refresh_waits_for_a_database_that_fails() {
     ann.expect_silence();
 }
 
+#[test]
+fn a_refresh_cancels_delayed_messages_that_have_lost_their_right_but_not_for_a_new_password() {
+    let Some(database) = Database::postgres() else { return };
+    let broker = database.broker(&recipe("EMQX"));
+    for user in ["rotated", "deleted", "denied"] {
+        database.add_user(user);
+        assert_eq!(connect(&broker, user).publish_acked("$delayed/600/lamp", b""), Reason::SUCCESS);
+    }
+    database.sql("UPDATE mqtt_user SET password_hash = encode(sha256('newsalt'), 'hex') WHERE username = 'rotated'");
+    database.sql("DELETE FROM mqtt_user WHERE username = 'deleted'");
+    database.add_rules("denied", &["deny all lamp"]);
+    let api = Api::of(&broker);
+    api.until("POST /users/refresh", &json!({}), |done| done["unanswered"] == json!([]));
+    assert_eq!(api.column("/delayed", &json!({}), "/user"), ["rotated"]);
+}
+
 /// The client id and the topic of the retained will are the user's name. The session and the delay last for hours.
 fn with_delayed_will(broker: &Broker, user: &str) -> Client {
     let will = Some((user.to_owned(), vec![1], QoS::AtLeastOnce, true, vec![0x18, 0, 1, 0, 0]));

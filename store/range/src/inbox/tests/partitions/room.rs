@@ -45,3 +45,14 @@ fn kept_entries_give_way_to_the_other_partitions() {
         assert_eq!(rig.report().kept_messages(), left);
     }
 }
+
+#[test]
+fn a_full_backlog_takes_wills_and_has_a_reserve_for_presence_events() {
+    let mut rig = Rig::new(terms(16, false));
+    assert_eq!(rig.publish(0..20), 16);
+    let plain = message("999", QoS::AtLeastOnce);
+    let will = MessageView { is_will: true, ..plain.view() }.to_message();
+    let event = MessageView { publisher: PublisherKey::PRESENCE, ..plain.view() }.to_message();
+    let answers = rig.insert(&[will.clone(), event.clone(), event, will], None);
+    assert_eq!(answers, [Ok(()), Ok(()), Err(PortError::QuotaExceeded), Ok(())]);
+}

@@ -1,0 +1,74 @@
+//! Keeps the order of a key while a queue gets another layout.
+//!
+//! The new partitions take messages at once, but the older messages of a key are still in an old partition. So the new
+//! ones are not read until the old ones are closed and empty. The record `relayout/TENANT/NAME` marks that time, so
+//! that a new leader need not ask all ranges before it reads.
+
+use super::catalog::{BY_API, Catalog};
+use super::partitions::{Led, PartitionKey};
+use super::status::survey;
+use super::{QueueKey, Queues};
+use crate::{Control, clock, replication};
+use bifro_access::directory::Record;
+use bifro_api_types::Problem;
+use bifro_config::queues::Definition;
+use serde::Deserialize;
+use std::sync::Arc;
+
+pub(super) const WAITING: &str = "the queue has new partitions, which are read when the old ones are empty";
+
+fn record_of(QueueKey { tenant, name }: &QueueKey) -> String {
+    format!("relayout/{tenant}/{name}")
+}
+
+pub(super) fn is_marked(queues: &Queues, key: &QueueKey) -> bool {
+    queues.directory.get(&record_of(key)) == Some(true)
+}
+
+/// Whether a partition must not be read yet.
+pub(super) fn is_waiting(queues: &Queues, catalog: &Catalog, partition: &PartitionKey) -> bool {
+    let key = partition.queue();
+    catalog.get(&key).is_some_and(|declared| declared.shape.has(partition.id.share)) && is_marked(queues, &key)
+}
+
+/// The mark that must be written with a declaration, if partitions of another layout may have messages.
+pub(crate) fn mark_for(queues: &Queues, declaration: &Record) -> Option<Record> {
+    let shape = Definition::deserialize(&declaration.value).ok()?.shape().ok()?;
+    let (catalog, key) = (queues.catalog(), QueueKey::of(&shape));
+    let is_due = match catalog.get(&key) {
+        Some(declared) => !declared.shape.has(shape.first),
+        // A queue keeps its backlog if a file withdraws it, but not if the API deletes it.
+        None => catalog.revision(&key) > queues.directory.version_of(&key.record(BY_API)),
+    };
+    is_due.then(|| Record::new(record_of(&key), &true, None))
+}
+
+/// Marks a queue if a restore has filled a partition of another layout.
+pub(crate) async fn after_restore(control: &Arc<Control>, partition: &PartitionKey) -> Result<(), Problem> {
+    let key = partition.queue();
+    let is_other = control.queues.catalog().get(&key).is_some_and(|declared| !declared.shape.has(partition.id.share));
+    if is_other && !is_marked(&control.queues, &key) {
+        replication::write(control, vec![Record::new(record_of(&key), &true, None)]).await?;
+    }
+    Ok(())
+}
+
+/// One round. The leader of a queue's first new partition removes the mark when that is due.
+pub(super) async fn run(control: &Arc<Control>, catalog: &Catalog, led: &Led) {
+    let first_ones = led.partitions.keys().filter(|it| it.id.share.index == 0);
+    for first in Vec::from_iter(first_ones.filter(|it| is_waiting(&control.queues, catalog, it))) {
+        // It is tried again in the next round.
+        _ = end_if_due(control, catalog, &first.queue()).await;
+    }
+}
+
+async fn end_if_due(control: &Arc<Control>, catalog: &Catalog, key: &QueueKey) -> Result<(), Problem> {
+    let found = survey(control, key.clone().into()).await;
+    let is_new = |share| catalog.get(key).is_some_and(|declared| declared.shape.has(share));
+    let mut old = found.queues.values().flatten().filter(|status| !is_new(status.key.id.share));
+    if found.is_whole && old.all(|status| !status.is_open && status.shown.messages == 0) {
+        replication::write(control, vec![Record::deletion(record_of(key), clock::now())]).await?;
+        control.queues.wake.notify_one();
+    }
+    Ok(())
+}
