@@ -4,9 +4,15 @@ use crate::{Error, JSON_BYTES_MAX};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
+use std::fmt::LowerExp;
 
 #[derive(Default)]
 pub(crate) struct Writer(Vec<u8>);
+
+/// The significant digits of the shortest decimal that gives this number.
+fn digits(number: impl LowerExp) -> u32 {
+    format!("{number:e}").bytes().take_while(|byte| *byte != b'e').filter(u8::is_ascii_digit).count() as u32
+}
 
 impl Writer {
     /// Appends what is JSON already.
@@ -47,9 +53,16 @@ impl Writer {
         }
     }
 
-    /// Writes 21.3 and not 21.299999237060547. A whole number keeps all its digits.
+    /// Writes 21.3 and not 21.299999237060547, because that is the decimal that the sender has meant. But 1234567.75
+    /// and whole numbers keep all their digits, although a shorter decimal would give the same float.
     pub(crate) fn float(&mut self, number: f32) {
-        if number.is_finite() && number.fract() != 0.0 { self.value(number) } else { self.double(number.into()) }
+        let is_short_decimal = digits(number) <= f32::DIGITS;
+        let is_exact_decimal = digits(f64::from(number)) <= f64::DIGITS;
+        if number.is_finite() && number.fract() != 0.0 && (is_short_decimal || !is_exact_decimal) {
+            self.value(number);
+        } else {
+            self.double(number.into());
+        }
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {

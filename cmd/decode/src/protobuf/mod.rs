@@ -2,14 +2,12 @@
 //!
 //! A field without `optional` is not sent if it is 0, false or empty, so the JSON has that default.
 
+mod message;
+
+use crate::Error;
 use crate::json::Writer;
-use crate::{DEPTH_MAX, Error};
-use prost_reflect::{
-    Cardinality, DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage, SerializeOptions, Value,
-};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use protox::file::{File, FileResolver, GoogleFileResolver};
-use serde_json::ser::Formatter;
-use std::io;
 
 /// Bytes of a payload at most. The library takes up to 64 times as much memory.
 pub const PAYLOAD_BYTES_MAX: usize = crate::PAYLOAD_BYTES_MAX / 4;
@@ -17,12 +15,7 @@ pub const PAYLOAD_BYTES_MAX: usize = crate::PAYLOAD_BYTES_MAX / 4;
 /// The name of the schema in its error messages.
 const FILE_NAME: &str = "schema.proto";
 
-const DURATION: &str = "google.protobuf.Duration";
-
 const NO_EDITIONS: &str = r#"editions are not supported: begin the schema with syntax = "proto2"; or "proto3""#;
-
-const OPTIONS: SerializeOptions =
-    SerializeOptions::new().stringify_64_bit_integers(false).use_proto_field_name(true).skip_default_fields(false);
 
 /// One type of message.
 #[derive(Clone, Debug)]
@@ -109,61 +102,9 @@ impl Schema {
         let message = DynamicMessage::decode(self.0.clone(), payload).map_err(|error| {
             Error::malformed(format!("{error}; it must be one {}, without base64 or a length before it", self.0.name()))
         })?;
-        check_type(&message)?;
-        if self.0.parent_pool().get_message_by_name(DURATION).is_some() && has_bad_duration(&message) {
-            return Err(Error::malformed("the seconds and the nanoseconds of a duration have different signs"));
-        }
-        let (mut out, mut depth) = (Writer::default(), 0);
-        let mut serializer = serde_json::Serializer::with_formatter(&mut out, Nesting(&mut depth));
-        let written = message.serialize_with_options(&mut serializer, &OPTIONS);
-        out.check_size()?;
-        written.map_err(|error| if depth > DEPTH_MAX { Error::TooDeep } else { Error::malformed(error) })?;
+        let mut out = Writer::default();
+        message::write(&message, 1, &mut out)?;
         out.finish()
-    }
-}
-
-/// Many payloads of other types decode without an error, and would give zeros.
-fn check_type(message: &DynamicMessage) -> Result<(), Error> {
-    let descriptor = message.descriptor();
-    if message.fields().next().is_none() && message.unknown_fields().next().is_some() {
-        return Err(Error::malformed(format!("it has no field of {}", descriptor.full_name())));
-    }
-    let mut required = descriptor.fields().filter(|field| field.cardinality() == Cardinality::Required);
-    let missing = required.find(|field| !message.has_field(field));
-    missing.map_or(Ok(()), |field| Err(Error::malformed(format!("it lacks the required field {}", field.name()))))
-}
-
-/// The library would give such a duration the wrong sign.
-fn has_bad_duration(message: &DynamicMessage) -> bool {
-    fn is_within(value: &Value) -> bool {
-        match value {
-            Value::Message(message) => has_bad_duration(message),
-            Value::List(values) => values.iter().any(is_within),
-            Value::Map(values) => values.values().any(is_within),
-            _ => false,
-        }
-    }
-    let sign = |value: &Value| value.as_i64().or_else(|| value.as_i32().map(i64::from)).unwrap_or(0).signum();
-    let mut values = message.fields().map(|(_, value)| value);
-    if message.descriptor().full_name() == DURATION {
-        matches!(Vec::from_iter(values.map(sign))[..], [1, -1] | [-1, 1])
-    } else {
-        values.any(is_within)
-    }
-}
-
-/// Counts the open objects. The library decodes each `Any` when it writes it, with no limit for all of them together.
-struct Nesting<'a>(&'a mut usize);
-
-impl Formatter for Nesting<'_> {
-    fn begin_object<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        *self.0 += 1;
-        if *self.0 > DEPTH_MAX { Err(io::ErrorKind::InvalidData.into()) } else { writer.write_all(b"{") }
-    }
-
-    fn end_object<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        *self.0 -= 1;
-        writer.write_all(b"}")
     }
 }
 
@@ -172,6 +113,8 @@ mod tests {
     use super::*;
     use prost::Message;
     use prost_reflect::prost_types::{Any, Duration, FileDescriptorProto, FileDescriptorSet};
+
+    const DURATION: &str = "google.protobuf.Duration";
 
     const METER: &str = r#"syntax = "proto3";
         package acme;
@@ -200,7 +143,7 @@ mod tests {
     #[test]
     fn another_payload_gives_no_zeros() {
         let schema = Schema::compile(METER, Some("Reading")).unwrap();
-        for payload in [&br#"{"celsius":21.5}"#[..], b"\x78\x01", b"\x15\x66", b"\x0d\0\0\0\0", b"ON"] {
+        for payload in [&br#"{"celsius":21.5}"#[..], b"\x15\x66", b"\x0d\0\0\0\0", b"ON"] {
             assert!(matches!(schema.to_json(payload), Err(Error::Malformed(_))), "{payload:?}");
         }
         let span = Schema::compile("import 'google/protobuf/duration.proto';", Some(DURATION)).unwrap();
@@ -208,6 +151,29 @@ mod tests {
         assert_eq!([of(1, -1), of(-1, -1), of(-1, 0), of(0, 0)], [false, true, true, true]);
         let old = Schema::compile("message Old { required int32 a = 1; optional int32 b = 2; }", None).unwrap();
         assert_eq!(old.to_json(b"\x10\x01"), Err(Error::malformed("it lacks the required field a")));
+    }
+
+    #[test]
+    fn a_message_with_only_a_new_field_has_its_defaults() {
+        let door = Schema::compile("syntax = 'proto3'; message Door { bool open = 1; }", None).unwrap();
+        assert_eq!(door.to_json(b"\x10\x57").as_deref(), Ok(r#"{"open":false}"#));
+    }
+
+    #[test]
+    fn floats_are_exact_wherever_they_stand() {
+        let source = "syntax = 'proto3'; import 'google/protobuf/wrappers.proto'; import 'google/protobuf/any.proto';
+            message M { google.protobuf.FloatValue a = 1; repeated float b = 2; map<sint32, float> c = 3;
+                google.protobuf.Any d = 4; }";
+        let (nan, long) = (f32::NAN.to_le_bytes(), (1_234_567.0_f32 + 0.75).to_le_bytes());
+        let type_url = "type.googleapis.com/google.protobuf.DoubleValue".to_owned();
+        let any = Any { type_url, value: f64::INFINITY.encode_to_vec() }.encode_length_delimited_to_vec();
+        let payload =
+            [&b"\x0a\x05\x0d"[..], &nan, b"\x12\x04", &long, b"\x1a\x07\x08\x01\x15", &nan, b"\x22", &any].concat();
+        let expected = concat!(
+            r#"{"a":"NaN","b":[1234567.75],"c":{"-1":"NaN"},"#,
+            r#""d":{"@type":"type.googleapis.com/google.protobuf.DoubleValue","value":"Infinity"}}"#
+        );
+        assert_eq!(Schema::compile(source, None).unwrap().to_json(&payload).as_deref(), Ok(expected));
     }
 
     #[test]
