@@ -4,7 +4,7 @@
 mod fuzzing;
 
 use bifro_access::acl::{AclAuthorizer, AclConfig};
-use bifro_connect::{Trial, doubts, target};
+use bifro_connect::{Trial, target};
 use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::plugin::{Action, Authorizer, Verdict};
 use bifro_core::queue::PartitionEntry;
@@ -58,7 +58,6 @@ fn run(keys: &Value, topic: &str, payload: &[u8]) -> Option<String> {
     let mut config = json!({ "name": "c", "kind": "local", "filters": ["spBv1.0/#"], "topic": "out" });
     config.as_object_mut()?.extend(keys.as_object()?.clone());
     let config = serde_json::from_value(config).ok()?;
-    doubts(&config);
     let target = target(&config).ok()?;
     let shown = Trial::new(&config, PartitionEntry::new(topic, payload)).ok()?.preview(&*target).records?;
     Some(shown.split("\n\nPUBLISH out").next()?.split_once("\n\n")?.1.to_owned())

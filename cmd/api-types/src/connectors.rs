@@ -122,6 +122,9 @@ pub struct ConnectorConfig {
     /// sparkplug: whether to ask an edge node for its births if they are missing. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebirth: Option<bool>,
+    /// sparkplug: how long to wait for a message that another one has overtaken. Default: 2000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reorder_timeout_ms: Option<u32>,
     /// A condition in CEL, such as `json.temperature > 30`. Other records are left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when: Option<String>,
@@ -131,6 +134,10 @@ pub struct ConnectorConfig {
     /// How long a record that fails while others pass is retried, before it becomes a dead letter. Default: 60.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold_s: Option<u32>,
+    /// http, kafka, postgres: deliver a message after its expiry too, as to an archive. By default, such a message
+    /// becomes a dead letter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deliver_expired: Option<bool>,
 
     /// As for a queue. A bridge has one partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -157,9 +164,12 @@ pub struct ConnectorConfig {
     /// A file with the password. Like all files, it is read again for each new connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_file: Option<String>,
-    /// The CAs that sign the target's certificate. Default: the public CAs.
+    /// The CAs that sign the target's certificate, or that certificate itself. Default: the public CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<String>,
+    /// http, mqtt: accept each certificate that `ca_file` trusts, whichever host it names. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accept_any_host_name: Option<bool>,
     /// A client certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cert_file: Option<String>,
@@ -263,6 +273,12 @@ pub struct ConnectorConfig {
 impl ConnectorConfig {
     pub fn is_sparkplug(&self) -> bool {
         self.decode == Some(PayloadFormat::Sparkplug)
+    }
+
+    /// Without the keys that release 0.5 does not know. It could not read a declaration that has them.
+    #[must_use]
+    pub fn for_previous_release(&self) -> Self {
+        Self { reorder_timeout_ms: None, deliver_expired: None, accept_any_host_name: None, ..self.clone() }
     }
 
     /// The connector's queue.

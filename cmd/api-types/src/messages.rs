@@ -118,7 +118,7 @@ pub struct NewRequest {
     pub timeout_s: Option<u32>,
     /// The topic of the reply, or a filter. Default: `replies/${id}`.
     pub reply_topic: Option<String>,
-    /// The field of a JSON reply that has the id, such as `id` or `header.rid`. Without this, the id must be in the
+    /// The field of a JSON reply that has the id, such as `id` or `results[0].id`. Without this, the id must be in the
     /// topic of the reply if `reply_topic` has `${id}`, and otherwise in its Correlation Data.
     pub id_field: Option<String>,
     /// Your own id, of letters, digits and `-_.:`. Never use one twice. Default: a random number of 15 digits.

@@ -1,10 +1,9 @@
-//! Finds the keys that another key leaves without effect, and the connectors that cannot do what they seem to say.
+//! Finds the keys that another key leaves without effect.
 //!
 //! Earlier releases have accepted all of these. So unlike the [rules](super::rules), they stop no node.
 
 use super::{Loaded, Source};
 use bifro_access::auth::{ClientIdRule, ProviderKind};
-use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use bifro_core::config::{AdminConfig, AuthMethod};
 use bifro_core::settings::TenantSettings;
 use bifro_core::tenant::DEFAULT_TENANT;
@@ -55,11 +54,6 @@ pub fn warnings(loaded: &Loaded) -> Vec<String> {
         let is_capped = queue.jobs_per_worker.is_some_and(|jobs| jobs > settings(&queue.tenant).send_maximum);
         report.warn(is_capped, &format!("queue[{at}]"), "jobs_per_worker", "raise the tenant's send_maximum as well");
     }
-    for (at, connector) in loaded.queues.connector.iter().enumerate() {
-        check_connector(&mut report, &format!("connector[{at}]"), connector, settings(&connector.tenant));
-    }
-    let runs_none = !config.roles.connector && config.cluster.is_none() && !loaded.queues.connector.is_empty();
-    report.warn(runs_none, "roles", "connector", "no node runs the connectors, so their messages wait");
     report.warnings
 }
 
@@ -176,19 +170,9 @@ fn check_tenant(report: &mut Report<'_>, table: &str, it: &TenantSettings) {
     );
 }
 
-fn check_connector(report: &mut Report<'_>, table: &str, it: &ConnectorConfig, settings: &TenantSettings) {
-    for doubt in bifro_connect::doubts(it) {
-        report.warn(true, table, &doubt.key, &doubt.problem);
-    }
-    let retains = [("retain", it.kind == ConnectorKind::Local && it.retain == Some(true))];
-    report.need(table, &retains, "the tenant's retain_enabled", settings.retain_enabled);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const HOOK: &str = "[[connector]]\nname = 'a'\nkind = 'http'\nurl = 'http://h/'\nfilters = ['t']\n";
 
     fn of(text: &str) -> Vec<String> {
         warnings(
@@ -225,9 +209,6 @@ mod tests {
                 "[[queue]]\nname = 'q'\nfilters = ['t']\njobs_per_worker = 129".into(),
                 "4: queue[0].jobs_per_worker: raise",
             ),
-            (format!("{HOOK}when = 'json.mode != 1'"), "6: connector[0].when: this leaves out all messages"),
-            (format!("{HOOK}ca_file = 'ca.pem'"), "6: connector[0].ca_file: it has no effect"),
-            (format!("{HOOK}[roles]\nconnector = false"), "7: roles.connector: no node runs"),
             (
                 "[[listener]]\nprotocol = 'tcp'\nbind = ':1'\nauth = ['anonymous', 'users']\n\
                  [auth.anonymous]\nignore_credentials = true"

@@ -1,10 +1,13 @@
 //! Passwords and certificates of a connector. Call these for each new connection, so that changed files take effect.
 
 use crate::decode::Decoder;
+use crate::verifier::{self, Verifier};
 use crate::{ConfigError, Fault};
 use bifro_api_types::connectors::ConnectorConfig;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 use std::io::Read;
 use std::sync::Arc;
@@ -71,28 +74,51 @@ pub(crate) fn certificates(key: &str, file: &str) -> Result<Vec<CertificateDer<'
 
 /// Trusts `ca_file` or else the public CAs, and presents `cert_file` if there is one.
 pub(crate) fn tls(config: &ConnectorConfig) -> Result<ClientConfig, Fault> {
-    let mut roots = RootCertStore::empty();
-    match &config.ca_file {
-        None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-        Some(file) => _ = roots.add_parsable_certificates(certificates("ca_file", file)?),
-    }
+    tls_with(config, config.accept_any_host_name != Some(true))
+}
+
+/// As [`tls`]. If there is neither a `ca_file` nor a name to verify, any certificate is accepted.
+pub(crate) fn tls_with(config: &ConnectorConfig, verifies_name: bool) -> Result<ClientConfig, Fault> {
     #[expect(deprecated, reason = "ring has no post-quantum group")]
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().expect("ring has them").with_root_certificates(roots);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider.clone());
+    let builder = builder.with_safe_default_protocol_versions().expect("ring has them");
+    let trusted = config.ca_file.as_ref().map(|file| certificates("ca_file", file)).transpose()?;
+    // Certificates of the public CAs need no exceptions.
+    let builder = if trusted.is_none() && verifies_name {
+        builder.with_root_certificates(RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() })
+    } else {
+        let verifier = Verifier { trusted, verifies_name, algorithms: provider.signature_verification_algorithms };
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+    };
     let (Some(cert_file), Some(key_file)) = (&config.cert_file, &config.key_file) else {
         return Ok(builder.with_no_client_auth());
     };
+    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(&provider, cert_file, key_file)?))))
+}
+
+/// rustls would refuse a certificate of version 1, which `openssl x509 -req` makes.
+fn identity(provider: &CryptoProvider, cert_file: &str, key_file: &str) -> Result<CertifiedKey, Fault> {
     let key = PrivateKeyDer::from_pem_slice(read("key_file", key_file)?.as_bytes())
         .map_err(|_| wrong("key_file", key_file, "it has no unencrypted private key in PEM format"))?;
-    builder
-        .with_client_auth_cert(certificates("cert_file", cert_file)?, key)
-        .map_err(|error| wrong("key_file", key_file, format!("it is not the key of {cert_file} ({error})")))
+    let key = provider.key_provider.load_private_key(key).map_err(|_| {
+        wrong("key_file", key_file, "use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519")
+    })?;
+    let chain = certificates("cert_file", cert_file)?;
+    let certificate = verifier::parse(&chain[0]).map_err(|error| wrong("cert_file", cert_file, error))?;
+    if key.public_key().is_some_and(|own| own.as_ref() != certificate.public_key().raw) {
+        return Err(wrong("key_file", key_file, format!("it is not the key of {cert_file}")));
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 /// Checks that the keys about credentials fit together.
 pub(crate) fn check(config: &ConnectorConfig) -> Result<(), ConfigError> {
     if config.password.is_some() && config.password_file.is_some() {
         return Err(ConfigError::new("password_file", "give password or password_file, not both"));
+    }
+    if config.accept_any_host_name == Some(true) && config.ca_file.is_none() {
+        return Err(ConfigError::new("accept_any_host_name", "anybody could pose as the target: set ca_file too"));
     }
     match (&config.cert_file, &config.key_file) {
         (Some(_), None) => Err(ConfigError::new("cert_file", "a client certificate also needs key_file")),

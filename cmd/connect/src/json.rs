@@ -100,7 +100,7 @@ impl Document {
 }
 
 /// Makes a device's payload as valid as it can, to find one field. Broken text and numbers get other values.
-pub fn lenient_json(payload: &[u8]) -> String {
+pub(crate) fn lenient_json(payload: &[u8]) -> String {
     let text = String::from_utf8_lossy(payload).replace(|character: char| character.is_ascii_control(), " ");
     repair(text.trim_start_matches('\u{feff}'))
 }

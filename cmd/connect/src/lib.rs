@@ -16,6 +16,7 @@ mod json;
 mod kafka;
 mod local;
 mod mqtt;
+mod order;
 mod partition;
 mod path;
 mod postgres;
@@ -27,6 +28,7 @@ mod target;
 mod template;
 mod time;
 mod trial;
+mod verifier;
 
 pub use backoff::Backoff;
 pub use copy::CopyMark;
@@ -34,10 +36,12 @@ pub use credentials::{HIDDEN, check_files, hide_in_path};
 pub use decode::made_up_sample;
 pub use driver::{Plan, read};
 pub use http::read_properties;
-pub use json::lenient_json;
+pub use kafka::group;
+pub use local::{API_CLIENT_ID, is_copy_of_command};
 pub use partition::{Deposed, Limit, Partition, claim, store};
+pub use path::JsonPath;
 pub use record::{Decoded, Record, RecordId};
-pub use select::{Findings, doubts};
+pub use select::{Findings, mistakes};
 pub use signer::Signer;
 pub use target::{
     Attempt, CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, OrderingKey, Outcome, Sink, Target,
@@ -70,14 +74,15 @@ pub fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> 
     if !Selection::new(config)?.has_items() {
         check_elements(config)?;
     }
-    match config.kind {
+    let target = match config.kind {
         Local => local::target(config),
         _ if config.url.is_empty() => Err(ConfigError::new("url", "name the address of the target")),
         Http => http::target(config),
         Kafka => kafka::target(config),
         Mqtt => mqtt::target(config),
         Postgres => postgres::target(config),
-    }
+    }?;
+    mistakes(config).into_iter().next().map_or(Ok(target), Err)
 }
 
 /// Refuses templates that name an element when there is no array.
@@ -99,6 +104,8 @@ fn check_keys(config: &ConnectorConfig) -> Result<(), ConfigError> {
         ("password_file", config.password_file.is_some(), REMOTE),
         ("ca_file", config.ca_file.is_some(), REMOTE),
         ("cert_file", config.cert_file.is_some(), REMOTE),
+        ("accept_any_host_name", config.accept_any_host_name.is_some(), &[Http, Mqtt]),
+        ("deliver_expired", config.deliver_expired.is_some(), &[Http, Kafka, Postgres]),
         ("incoming", !config.incoming.is_empty(), &[Kafka, Mqtt]),
         ("partitions", config.partitions.is_some_and(|count| count != 1), &[Http, Kafka, Postgres, Local]),
         ("body", config.body.is_some(), &[Http, Kafka, Mqtt, Local]),

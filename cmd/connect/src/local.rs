@@ -16,6 +16,13 @@ use std::sync::Arc;
 /// Bridges and Kafka connectors pass this user property on.
 const VIA: &str = "bifro-via";
 
+/// Marks the copy of a command from the API, which has the id of its request just as the reply has. The value is the
+/// topic of the copy. So the mark is void on the reply of a device that returns all user properties.
+const COMMAND: &str = "bifro-command";
+
+/// The client id of what the API publishes.
+pub const API_CLIENT_ID: &str = "$api";
+
 /// Connectors that a message may pass. Without a limit, connectors that all feed one another would try every order.
 const HOPS_MAX: usize = 4;
 
@@ -50,6 +57,16 @@ pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, Config
     }))
 }
 
+/// Whether local connectors have made this message from a command.
+pub fn is_copy_of_command(topic: &str, properties: &[u8]) -> bool {
+    Properties::new(properties).user_properties().any(|property| property == (COMMAND, topic))
+}
+
+fn is_command(record: &Record<'_>) -> bool {
+    record.client_id == API_CLIENT_ID && Properties::new(record.properties).correlation_data().is_some()
+        || record.client_id.starts_with(CONNECTOR_CLIENT_PREFIX) && is_copy_of_command(record.topic, record.properties)
+}
+
 /// Topics with `$` belong to the broker.
 fn check_topic(topic: &str) -> Result<(), &'static str> {
     let is_wrong = topic.is_empty() || topic.starts_with('$') || topic.contains(['+', '#', '\0']);
@@ -72,6 +89,11 @@ impl Local {
             (self.topic.render_topic(record)?, record.passed_properties(self.body.is_payload()));
         check_topic(&topic)?;
         PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, VIA, mark);
+        if is_command(record) {
+            // The topic is checked against the tenant's limits later, and a property cannot hold a longer one.
+            u16::try_from(topic.len()).map_err(|_| "the topic is too long")?;
+            PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, COMMAND, &topic);
+        }
         Ok(Rendered { topic, properties, payload: self.body.render(record)?, expires_at_us: record.expires_at_us })
     }
 

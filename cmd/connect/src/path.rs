@@ -1,6 +1,6 @@
 //! Paths to values, such as `json.gateways[0]["PM2.5"]`. Templates, conditions and `each` have the same ones.
 
-use crate::json::Json;
+use crate::json::{Document, Json, lenient_json};
 
 /// What a key without brackets should not contain, because it looks like a feature that paths do not have.
 const MISLEADING: [&str; 10] = ["?", "|", "[", "]", "*", "()", ":-", " + ", " - ", " / "];
@@ -71,7 +71,7 @@ impl Step {
     }
 
     /// What to write instead, if it was probably not meant as a key.
-    pub(crate) fn doubt(&self) -> Option<String> {
+    pub(crate) fn mistake(&self) -> Option<String> {
         let (key, indexes) = split_indexes(&self.key);
         let advice = match MISLEADING.into_iter().find(|part| key.contains(part)) {
             _ if !self.is_bare => return None,
@@ -87,6 +87,36 @@ impl Step {
         };
         let key = serde_json::Value::from(&*self.key);
         Some(format!("{key} would be read as a key: {advice}. If the key has this name, write [{key}]"))
+    }
+}
+
+/// The path to one value of a payload, for uses outside connectors.
+#[derive(Clone, Debug)]
+pub struct JsonPath(Path);
+
+impl JsonPath {
+    /// Takes a path such as `json.results[0].id`. The `json.` may be omitted.
+    ///
+    /// # Errors
+    /// What to write instead.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let steps = match text.strip_prefix("json").filter(|rest| rest.starts_with(['.', '['])) {
+            Some(steps) => steps.to_owned(),
+            None if text.starts_with('[') => text.to_owned(),
+            None => format!(".{text}"),
+        };
+        let mut rest = &*steps;
+        let path = take_path(&mut rest);
+        if !rest.is_empty() || text.starts_with(['$', '/']) {
+            return Err(r#"write a path such as header.id, results[0].id or ["$id"]"#.to_owned());
+        }
+        path.iter().find_map(Step::mistake).map_or(Ok(Self(path)), Err)
+    }
+
+    /// The value as JSON, even if other parts of the payload are damaged.
+    pub fn find(&self, payload: &[u8]) -> Option<String> {
+        let document = Document::parse(lenient_json(payload).as_bytes()).ok()?;
+        follow(document.root(), &self.0).map(|value| value.raw().to_owned())
     }
 }
 

@@ -7,6 +7,11 @@ use time::format_description::well_known::Rfc3339;
 /// The digits of Unix seconds from September 2001 to the year 2286. In that span, the length shows the unit.
 const SECOND_DIGITS: usize = 10;
 
+/// The time of this machine, in microseconds since 1970.
+pub(crate) fn now_us() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
+}
+
 /// Reads a Unix time in seconds, milliseconds, microseconds or nanoseconds.
 pub(crate) fn unix_nanos(number: &str) -> Result<u64, String> {
     let unknown = || "the number is not a Unix time with 10, 13, 16 or 19 digits, so its meaning is unknown".to_owned();
@@ -31,6 +36,14 @@ pub(crate) fn nanos(text: &str) -> Result<u64, String> {
         .or_else(|_| OffsetDateTime::parse(&with_colon().unwrap_or_default(), &Rfc3339))
         .map_err(|_| "it is neither a Unix time nor a time with a zone, such as 2026-01-02T03:04:05Z")?;
     time.unix_timestamp_nanos().try_into().map_err(|_| "the time is not between the years 1970 and 2554".to_owned())
+}
+
+/// As [`rfc3339`], but with nanoseconds, if the time has some.
+pub(crate) fn exact_rfc3339(nanos: u64) -> String {
+    if nanos.is_multiple_of(1_000) {
+        return rfc3339(nanos);
+    }
+    humantime::format_rfc3339_nanos(UNIX_EPOCH + Duration::from_nanos(nanos)).to_string()
 }
 
 /// In UTC, with microseconds.

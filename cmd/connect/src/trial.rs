@@ -1,10 +1,10 @@
 //! What a connector would do with a sample.
 
-use crate::decode::Decoder;
+use crate::decode::{Decoder, Place};
 use crate::select::{Selected, Watch};
 use crate::{ConfigError, Decoded, Selection, Target};
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_core::queue::PartitionEntry;
+use bifro_core::queue::{Batch, PartitionEntry};
 use std::collections::BTreeSet;
 
 /// Records of a sample that are shown, and tried at the target.
@@ -33,7 +33,9 @@ impl<'a> Trial<'a> {
         let (selection, mut decoder) = (Selection::new(config)?, Decoder::new(config));
         decoder.prepare().map_err(|fault| ConfigError::new("decode", fault.to_string()))?;
         let (entry, only) = selection.unmark(entry);
-        Ok(Self { selection, message: decoder.decode(entry, 0, 0), only })
+        let place = Place { batch: &Batch::default(), ordinal: 0, oldest_open: 0, now_us: 0 };
+        let message = decoder.decode(entry, place).expect("without a birth, nothing is awaited");
+        Ok(Self { selection, message, only })
     }
 
     pub(crate) fn records(&self) -> Vec<Selected<'_>> {

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::messages::{MessageProperties, NewMessage, ShownMessage, UserProperty};
 use bifro_api_types::queues::QueueEntry;
 use bifro_api_types::{Problem, Timestamp};
-use bifro_connect::read_properties;
+use bifro_connect::{API_CLIENT_ID, read_properties};
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::delayed;
 use bifro_core::ids::PublisherKey;
@@ -24,8 +24,6 @@ use std::time::Duration;
 /// Bytes of a payload that lists and streams show.
 pub const PREVIEW_BYTES: usize = 4_096;
 
-/// The client id of what the API publishes.
-pub const API_CLIENT_ID: &str = "$api";
 /// Bytes of a payload that is decoded to be shown. A shard does that for a stream.
 const DECODED_BYTES_MAX: usize = 64 << 10;
 /// Bytes of all properties together: the room that a packet has for them.

@@ -106,3 +106,28 @@ fn a_message_keeps_its_expiry_and_its_properties() {
         assert_eq!(properties.all.user_properties().next(), Some(("unit", "C")));
     }
 }
+
+#[test]
+fn a_copy_of_a_command_is_no_reply_but_a_copy_of_the_reply_is() {
+    let toml = [local("audit", "cmd", "copy"), local("again", "copy", "res/copy"), local("back", "raw", "res/device")];
+    let node = nodes::one(&toml.concat(), &[]);
+    let mut device = Client::connect(node.tcp(), Version::V5, "device");
+    device.subscribe("res/copy", QoS::AtMostOnce);
+    let (api, request) = (Api::of(&node), json!({ "topic": "cmd", "payload": "on", "reply_topic": "res/+" }));
+    let answer = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let received = device.recv_publish();
+            let Packet::Publish(copy) = received.packet() else { panic!("{received:?}") };
+            let mut properties = Vec::new();
+            let mut writer = PropertyWriter::new(&mut properties);
+            writer.binary(PropertyId::CorrelationData, copy.properties.all.correlation_data().unwrap());
+            for (name, value) in copy.properties.all.user_properties() {
+                writer.pair(PropertyId::UserProperty, name, value);
+            }
+            device.publish_with("raw", b"done", QoS::AtLeastOnce, false, &properties);
+            device.recv();
+        });
+        api.ok("POST /request", &request)
+    });
+    assert_eq!([&answer["reply"]["topic"], &answer["reply"]["payload"]], ["res/device", "done"]);
+}

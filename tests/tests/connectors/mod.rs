@@ -3,6 +3,7 @@
 mod backups;
 mod bridge;
 mod ctl;
+mod expiry;
 mod http;
 mod kafka;
 mod late_requests;

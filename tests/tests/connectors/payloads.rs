@@ -59,35 +59,26 @@ fn protobuf_follows_its_schema_file() {
 }
 
 #[test]
-fn a_doubtful_condition_is_refused_if_it_is_new_and_otherwise_runs_with_a_warning() {
-    let when = "json.mode != 'test'";
-    let config = json!({ "name": "c", "kind": "local", "filters": ["in"], "topic": "json/x", "when": when });
-    let node = nodes::one(&toml::to_string(&json!({ "connector": [config] })).unwrap(), &[]);
-    node.wait_for_log("the warning", |line| line.contains("WARN") && line.contains("!has(json.mode)"));
-    let mut next = watcher(&node);
-    publish(&node, [("in", "{}"), ("in", r#"{"mode":"run"}"#)]);
-    assert_eq!(next(), r#"{"mode":"run"}"#);
-    until_state(&node, "c", "running", "!has(json.mode)");
-    let (status, problem) = Api::of(&nodes::one("", &[])).call("PUT /connector", &config);
-    assert!(status == 400 && problem.to_string().contains("!has(json.mode)"), "{problem}");
-}
-
-#[test]
-fn a_stored_doubtful_condition_keeps_running_after_an_upgrade() {
+fn a_stored_connector_that_is_now_refused_is_held_and_loses_nothing() {
     let Some(previous) = bifro_tests::release::released() else { return };
     let listener = "[[listener]]\nprotocol = 'tcp'\nbind = '127.0.0.1:0'\n";
     let node = Broker::begin_as(&previous, 1, listener, &[]).until_ready();
-    let when = "json.mode != 'test'";
-    let config = json!({ "name": "c", "kind": "local", "filters": ["in"], "topic": "json/x", "when": when });
+    let config = json!({
+        "name": "c", "kind": "kafka", "url": "kafka://127.0.0.1:1", "filters": ["in/#"], "key": "${json.id}",
+        "paused": true,
+    });
     Api::of(&node).ok("PUT /connector", &config);
+    publish(&node, [("in/a", "1")]);
+    Api::of(&node).ctl(&["connector", "resume", "c"], 0);
     let node = node.stop().restart_as(&bifro_tests::process::binaries().join("bifro-uring"));
-    for command in ["pause", "resume"] {
-        Api::of(&node).ctl(&["connector", command, "c"], 0);
-    }
-    until_state(&node, "c", "running", "!has(json.mode)");
+    until_state(&node, "c", "held", "set partitions = 1");
+    let (status, problem) = Api::of(&node).call("PUT /connector", &config);
+    assert!(status == 400 && problem.to_string().contains("set partitions = 1"), "{problem}");
+
     let mut next = watcher(&node);
-    publish(&node, [("in", "{}"), ("in", r#"{"mode":"run"}"#)]);
-    assert_eq!(next(), r#"{"mode":"run"}"#);
+    let repaired = json!({ "name": "c", "kind": "local", "filters": ["in/#"], "topic": "json/x", "partitions": 1 });
+    Api::of(&node).ok("PUT /connector", &repaired);
+    assert_eq!(next(), "1");
 }
 
 #[test]

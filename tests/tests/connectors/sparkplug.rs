@@ -56,6 +56,32 @@ fn the_recipe_gives_a_row_for_each_metric() {
     assert!(letters.contains("alias 7: its name is unknown") && letters.contains("cannot be decoded"), "{letters}");
 }
 
+/// Each metric is a Boolean with the value true.
+fn flagged(message: &str, name: u8, fields: &[u8]) -> (String, Vec<u8>) {
+    let metric = [&[0x0a, 1, name, 0x20, 11, 0x70, 1], fields].concat();
+    (format!("spBv1.0/hall/{message}"), [&[0x12, metric.len() as u8], &metric[..]].concat())
+}
+
+#[test]
+fn a_bad_value_is_null_in_a_new_table_and_in_one_of_the_previous_release() {
+    let Some(server) = Server::new() else { return };
+    let toml = manual::configuration("Sparkplug B", "postgres://bifro:change-me@127.0.0.1/iot", &server.url("admin"));
+    let (bad, transient) = (b"\x4a\x0d\x0a\x07Quality\x12\x02\x18\x00", b"\x30\x01");
+    let run = || {
+        let node = nodes::one(&toml, &[]);
+        let data = [flagged("NDATA/n", b'g', b""), flagged("NDATA/n", b'b', bad), flagged("NDATA/n", b't', transient)];
+        publish(&node, data.into_iter().chain([("spBv1.0/hall/DDEATH/n/d".to_owned(), b"\x08\x01".to_vec())]));
+        assert_eq!(until_empty(&node, NAME)["dead_letters"], 0);
+    };
+    run();
+    let rows = server.sql("SELECT message, name, number, quality, untrusted_value FROM sparkplug_metrics");
+    assert_eq!(rows, "NDATA|g|1|GOOD|\nNDATA|b||BAD|true\nDDEATH|DDEATH|1|GOOD|");
+    server.sql("TRUNCATE sparkplug_metrics");
+    server.sql("ALTER TABLE sparkplug_metrics DROP message, DROP quality, DROP untrusted_value");
+    run();
+    assert_eq!(server.sql("SELECT name, value FROM sparkplug_metrics"), "g|true\nb|\nDDEATH|true");
+}
+
 #[test]
 fn aliases_hold_behind_a_backlog_after_a_failover_and_in_a_replay() {
     let (mut nodes, mut service, copy) = (nodes::three("", &[]), Service::new(), Service::new());
@@ -106,6 +132,44 @@ fn data_after_a_gap_asks_for_a_birth_and_never_gets_a_later_name() {
 }
 
 #[test]
+fn swapped_messages_keep_their_names_and_a_lost_one_ends_the_wait() {
+    let (service, mut edge) = (Service::new(), Edge::new("e"));
+    let (node, mut config) = (nodes::one("", &[]), connector(NAME, &service));
+    config["reorder_timeout_ms"] = json!(60_000);
+    Api::of(&node).ok("PUT /connector", &config);
+    let [birth, first, second] = [edge.birth(&["a"]), edge.data(&[(0, 1)]), edge.data(&[(0, 2)])];
+    publish(&node, [birth, second]);
+    until_queue(&node, NAME, |queue| queue["left_out"] == 1 && nodes::number(queue, "lag_ms") > 200);
+    publish(&node, [first, edge.data(&[(0, 3)])]);
+    assert_eq!(until_empty(&node, NAME)["dead_letters"], 0);
+
+    Api::of(&node).ok("PUT /connector", &connector(NAME, &service));
+    edge.data(&[(0, 4)]);
+    publish(&node, [edge.data(&[(0, 5)])]);
+    assert_eq!(until_empty(&node, NAME)["dead_letters"], 1);
+    assert_eq!(values(&service, "e"), ["a=2", "a=1", "a=3"]);
+}
+
+/// A birth has QoS 0, so it is lost if its partition has no leader. The next `seq` can fit nevertheless.
+#[test]
+fn the_aliases_end_with_a_failover_but_not_with_a_planned_stop() {
+    for is_planned in [true, false] {
+        let (mut nodes, service, mut edge) = (nodes::three("", &[]), Service::new(), Edge::new("e"));
+        let mut config = connector(NAME, &service);
+        config["partitions"] = json!(1);
+        Api::of(&nodes[0]).ok("PUT /connector", &config);
+        publish(&nodes[0], [edge.birth(&["a"])]);
+        let leader = until_empty(&nodes[0], NAME)["partitions"][0]["node"].clone();
+        let leader = nodes.remove(nodes.iter().position(|node| leader == cluster::id(node)).unwrap());
+        drop(if is_planned { leader.stop() } else { leader.crash() });
+        until_empty(&nodes[0], NAME);
+        publish(&nodes[0], [edge.data(&[(0, 7)])]);
+        assert_eq!(until_empty(&nodes[0], NAME)["dead_letters"], u64::from(!is_planned));
+        assert_eq!(values(&service, "e").len(), usize::from(is_planned));
+    }
+}
+
+#[test]
 fn a_refused_metric_keeps_its_name_until_its_replay() {
     let (service, mut edge) = (Service::new(), Edge::new("e"));
     let node = start(&service);
@@ -133,14 +197,18 @@ fn births_survive_a_crash_and_have_a_limit() {
         publish(&node, [busy.birth(&long_names(round, 20))]);
         until_empty(&node, NAME);
     }
-    let node = node.crash().restart();
+    Api::of(&node).ctl(&["connector", "pause", NAME], 0);
+    until_queue(&node, NAME, |queue| queue["state"] == "paused");
     publish(&node, [quiet.data(&[(0, 1)]), busy.data(&[(3, 2)])]);
+    let node = node.crash().restart();
+    Api::of(&node).ctl(&["connector", "resume", NAME], 0);
     until_empty(&node, NAME);
     assert_eq!(
         [values(&service, "quiet"), values(&service, "busy")],
         [["a=1"], [&*format!("{}=2", long_names(7, 4)[3])]]
     );
 
+    publish(&node, [quiet.birth(&["a"])]);
     let mut many = Vec::from_iter((0..38).map(Edge::new));
     publish(&node, many.iter_mut().map(|edge| edge.birth(&long_names(0, 100))));
     node.wait_for_metric("bifro_api_births_refused_total", |count| count > 0.0);

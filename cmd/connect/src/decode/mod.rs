@@ -5,10 +5,21 @@ mod sparkplug;
 
 use crate::{ConfigError, Decoded, Fault};
 use bifro_api_types::connectors::{ConnectorConfig, PayloadFormat};
-use bifro_core::queue::PartitionEntry;
+use bifro_core::queue::{Batch, PartitionEntry};
 use bifro_decode::cbor;
 use schema::SchemaSource;
 use sparkplug::Plant;
+
+/// Where and when an entry is read.
+#[derive(Clone, Copy)]
+pub(crate) struct Place<'a> {
+    /// It has the entry.
+    pub(crate) batch: &'a Batch,
+    pub(crate) ordinal: u64,
+    /// No entry before this one will be read again, except in a replay.
+    pub(crate) oldest_open: u64,
+    pub(crate) now_us: u64,
+}
 
 /// The decoder of one partition.
 pub(crate) enum Decoder {
@@ -28,6 +39,7 @@ pub(crate) fn check(config: &ConnectorConfig) -> Result<(), ConfigError> {
         ("schema_file", config.schema_file.is_some(), PayloadFormat::Protobuf),
         ("schema_message", config.schema_message.is_some(), PayloadFormat::Protobuf),
         ("rebirth", config.rebirth.is_some(), PayloadFormat::Sparkplug),
+        ("reorder_timeout_ms", config.reorder_timeout_ms.is_some(), PayloadFormat::Sparkplug),
     ];
     if let Some((key, _, format)) = keys.iter().find(|(_, is_set, format)| *is_set && config.decode != Some(*format)) {
         return Err(ConfigError::new(key, format!("it needs decode = \"{}\"", format.name())));
@@ -70,13 +82,13 @@ impl Decoder {
         if let Self::Sparkplug(plant) = self { Some(plant) } else { None }
     }
 
-    /// Decodes the entry with this ordinal. No entry before `oldest_open` will be read again, except in a replay.
-    pub(crate) fn decode<'a>(&mut self, entry: PartitionEntry<'a>, ordinal: u64, oldest_open: u64) -> Decoded<'a> {
-        match self {
+    /// `None` if the entry must wait for a later one.
+    pub(crate) fn decode<'a>(&mut self, entry: PartitionEntry<'a>, place: Place<'_>) -> Option<Decoded<'a>> {
+        Some(match self {
             Self::Json => Decoded::new(entry),
             Self::Cbor { is_senml } => Decoded::binary(entry, "CBOR", cbor::to_json(entry.payload, *is_senml)),
             Self::Protobuf(source) => Decoded::binary(entry, "Protobuf", source.schema().to_json(entry.payload)),
-            Self::Sparkplug(plant) => plant.decode(entry, ordinal, oldest_open),
-        }
+            Self::Sparkplug(plant) => plant.decode(entry, place)?,
+        })
     }
 }

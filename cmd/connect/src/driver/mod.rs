@@ -10,6 +10,7 @@ mod round;
 mod tests;
 
 use crate::partition::store;
+use crate::time::now_us;
 use crate::{Backoff, ConfigError, Deposed, Fault, Inlet, Limit, Outcome, Partition, Record, Selection, Sink};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::{Batch, Note, PartitionOp, PartitionOutcome, Position, Settlement, Share};
@@ -26,6 +27,9 @@ const LARGE_BATCH: u64 = 512;
 
 /// How often a lingering reader looks whether its batch is full.
 const LINGER_STEP: Duration = Duration::from_millis(100);
+
+/// How often a reader looks whether a late message of Sparkplug has come.
+const REORDER_STEP: Duration = Duration::from_millis(20);
 
 /// After this time a round begins no more writes, so that held keys and new messages do not wait long for each other.
 const ROUND_TIME: Duration = Duration::from_secs(1);
@@ -46,6 +50,7 @@ pub struct Plan {
     /// How long a record waits for a batch to fill.
     linger: Duration,
     batch: usize,
+    delivers_expired: bool,
 }
 
 impl Plan {
@@ -61,6 +66,7 @@ impl Plan {
             patience: Duration::from_secs(config.hold_s.unwrap_or(60).into()),
             linger: Duration::from_millis(config.linger_ms.unwrap_or(0).into()),
             batch: config.batch.unwrap_or(1) as usize,
+            delivers_expired: config.deliver_expired.unwrap_or(false),
         })
     }
 }
@@ -167,7 +173,7 @@ impl Driver<'_> {
             self.stored_head = self.stored_head.max(batch.from);
         }
         self.progress.holds.begin(Instant::now(), batch.from);
-        let (messages, end) = self.progress.open_messages(self.plan, &batch);
+        let (messages, end) = self.progress.open_messages(self.plan, &batch, now_us());
         let mut round = Round::new(self.plan, self.sink, &mut self.progress, &messages, end);
         self.progress.watch.take_news().into_iter().for_each(|findings| self.partition.observe(findings));
         self.follow_up_births().await;
@@ -182,6 +188,7 @@ impl Driver<'_> {
         round.finish(Instant::now(), &mut self.progress);
         let taken = end.messages - batch.from.messages;
         let is_small = taken < LARGE_BATCH && batch.iter().nth(taken as usize).is_none();
+        let pause = if self.progress.is_waiting && taken == 0 { pause.max(REORDER_STEP) } else { pause };
         self.pause(if is_small { pause.max(GATHER) } else { pause }).await
     }
 

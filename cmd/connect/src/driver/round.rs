@@ -2,7 +2,8 @@
 
 use super::Plan;
 use super::holds::Holds;
-use crate::decode::Decoder;
+use crate::decode::{Decoder, Place};
+use crate::record::EXPIRED;
 use crate::select::Watch;
 use crate::{Decoded, Fault, Limit, OrderingKey, Outcome, Record, Sink};
 use bifro_core::ids::keyed_hash;
@@ -34,6 +35,8 @@ pub(super) struct Progress {
     /// The messages of which only some records have an outcome.
     begun: BTreeMap<Position, Tally>,
     round_size: usize,
+    /// The last round has ended at a message that waits for an earlier one.
+    pub(super) is_waiting: bool,
 }
 
 /// The outcomes of a message's records.
@@ -43,6 +46,8 @@ struct Tally {
     bad: BTreeSet<u32>,
     /// The first bad record's index and reason.
     reason: Option<(Option<u32>, String)>,
+    /// A record is bad because of the expiry.
+    has_expired: bool,
 }
 
 impl Tally {
@@ -51,6 +56,7 @@ impl Tally {
             Ok(()) => self.written.extend(item),
             Err(reason) => {
                 self.bad.extend(item);
+                self.has_expired |= reason == EXPIRED;
                 self.reason.get_or_insert((item, reason));
             }
         }
@@ -67,12 +73,21 @@ pub(super) struct Message<'a> {
     entry: PartitionEntry<'a>,
     decoded: Decoded<'a>,
     only: Option<BTreeSet<u32>>,
+    is_expired: bool,
 }
 
 impl Progress {
     pub(super) fn new(plan: &Plan, note: Note) -> Self {
         let (decoder, watch) = (Decoder::new(&plan.config), plan.selection.watch(&plan.config));
-        Self { holds: Holds::new(plan.patience), note, decoder, watch, begun: BTreeMap::new(), round_size: RECORDS_MAX }
+        Self {
+            holds: Holds::new(plan.patience),
+            note,
+            decoder,
+            watch,
+            begun: BTreeMap::new(),
+            round_size: RECORDS_MAX,
+            is_waiting: false,
+        }
     }
 
     /// Adapts the size of rounds to whether the target has kept up with the last one.
@@ -82,18 +97,29 @@ impl Progress {
     }
 
     /// The first open messages of a batch, and the place behind them.
-    pub(super) fn open_messages<'a>(&mut self, plan: &Plan, batch: &'a Batch) -> (Vec<Message<'a>>, Position) {
+    pub(super) fn open_messages<'a>(
+        &mut self,
+        plan: &Plan,
+        batch: &'a Batch,
+        now_us: u64,
+    ) -> (Vec<Message<'a>>, Position) {
         let (mut messages, mut place, head) = (Vec::new(), batch.from, self.holds.head());
         let mut room = (self.round_size * DECODED_BYTES_PER_RECORD).max(plan.batch * DECODED_BYTES_PER_BATCHED_RECORD);
+        self.is_waiting = false;
         for (entry, behind) in batch.iter() {
             if room == 0 {
                 break;
             }
             if place >= head && !self.note.is_settled(place.messages) {
                 let (unmarked, only) = plan.selection.unmark(entry);
-                let decoded = self.decoder.decode(unmarked, place.messages, head.messages);
+                let at = Place { batch, ordinal: place.messages, oldest_open: head.messages, now_us };
+                let Some(decoded) = self.decoder.decode(unmarked, at) else {
+                    self.is_waiting = true;
+                    break;
+                };
+                let is_expired = !plan.delivers_expired && entry.expires_at_us.is_some_and(|at| at <= now_us);
                 room = room.saturating_sub(decoded.decoded().and_then(Result::ok).map_or(0, |json| json.raw().len()));
-                messages.push(Message { place, entry, decoded, only });
+                messages.push(Message { place, entry, decoded, only, is_expired });
             }
             place = behind;
         }
@@ -155,6 +181,7 @@ impl<'a> Round<'a> {
                 for (record, verdict) in selected.drain(..) {
                     match verdict {
                         _ if slot.tally.has(record.id.item) => {}
+                        Ok(()) if message.is_expired => slot.tally.add(record.id.item, Err(EXPIRED.to_owned())),
                         Ok(()) => round.records.push(record),
                         Err(_) => slot.tally.add(record.id.item, verdict),
                     }
@@ -227,11 +254,13 @@ impl<'a> Round<'a> {
             return None;
         }
         self.complete.sort_unstable();
+        let mut expired = 0;
         for slot in take(&mut self.complete).into_iter().map(|at| &self.slots[at]) {
             if slot.message.place >= upto {
                 progress.note.settle(slot.message.place.messages);
             }
             self.write_letter(slot, &mut dead);
+            expired += u64::from(slot.tally.has_expired);
             self.exceeded.extend(slot.tally.reason.as_ref().and(slot.message.decoded.exceeded()));
         }
         progress.note.forget_before(upto.messages);
@@ -242,20 +271,24 @@ impl<'a> Round<'a> {
             oldest_at_us: oldest.map(|message| message.entry.received_at_us),
             note: progress.note.stored(),
             dead: Entries::stored(dead),
+            expired,
             left_out: take(&mut self.left_out),
             ..Settlement::default()
         })
     }
 
-    /// A message with bad records becomes one dead letter.
+    /// A message with bad records becomes one dead letter. If it has expired, the letter has no expiry, so that an
+    /// operator can still have it delivered.
     fn write_letter(&self, Slot { message, tally, .. }: &Slot<'_>, out: &mut Vec<u8>) {
         let Some((item, reason)) = &tally.reason else { return };
+        let expires_at_us = message.entry.expires_at_us.filter(|_| !tally.has_expired);
+        let entry = PartitionEntry { expires_at_us, ..message.entry };
         let mut reason = String::from_iter(reason.chars().take(REASON_CHARACTERS_MAX));
         if self.plan.config.is_sparkplug() {
             let is_bad = |index| item.is_none() || tally.bad.contains(&index);
             let resolved = message.decoded.sparkplug.as_ref().map(|payload| payload.encode(is_bad));
             let payload = resolved.as_deref().unwrap_or(message.entry.payload);
-            return PartitionEntry { reason: &reason, payload, is_partial: true, ..message.entry }.write(out);
+            return PartitionEntry { reason: &reason, payload, is_partial: true, ..entry }.write(out);
         }
         let mut marked = None;
         if let Some(index) = item {
@@ -264,7 +297,7 @@ impl<'a> Round<'a> {
         }
         let properties = marked.as_deref().unwrap_or(message.entry.properties);
         let is_partial = marked.is_some() || message.entry.is_partial;
-        PartitionEntry { reason: &reason, properties, is_partial, ..message.entry }.write(out);
+        PartitionEntry { reason: &reason, properties, is_partial, ..entry }.write(out);
     }
 
     pub(super) fn finish(self, now: Instant, progress: &mut Progress) {

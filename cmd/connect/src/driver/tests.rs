@@ -59,7 +59,7 @@ impl Model {
             self.progress.holds.drop_before(self.now, from);
         }
         self.progress.holds.begin(self.now, from);
-        let (messages, end) = self.progress.open_messages(&self.plan, &batch);
+        let (messages, end) = self.progress.open_messages(&self.plan, &batch, 0);
         let mut round = Round::new(&self.plan, &ByKey, &mut self.progress, &messages, end);
         let (mut outcomes, mut stopped) = (Vec::new(), std::collections::HashSet::new());
         for record in round.records.iter().take(round.offered(&self.progress.holds).min(self.sizes.1)) {

@@ -1,6 +1,6 @@
 //! Connects to Kafka, and turns the errors of the client library into faults.
 
-use crate::target::{tenant, timeout};
+use crate::target::timeout;
 use crate::{ConfigError, Fault, credentials};
 use bifro_api_types::connectors::ConnectorConfig;
 use futures_util::future::select_ok;
@@ -63,7 +63,7 @@ fn mechanism(config: &ConnectorConfig) -> Result<Option<Mechanism>, ConfigError>
 
 /// The client id, which also names the consumer group.
 pub(crate) fn client_id(config: &ConnectorConfig) -> String {
-    config.client_id.clone().unwrap_or_else(|| format!("bifro.{}.{}", tenant(config), config.name))
+    config.client_id.clone().unwrap_or_else(|| super::group::plain(config))
 }
 
 impl Client {
@@ -185,6 +185,10 @@ pub(super) fn is_about_topic(fault: &Fault) -> bool {
 pub(super) fn fault(what: &str, error: &KrafkaError) -> Fault {
     let standing = |problem: &str| Fault::Standing(format!("{what}: {problem}"));
     let code = match error {
+        // The library takes no verifier of ours.
+        _ if error.to_string().contains("CaUsedAsEndEntity") => {
+            return standing("Kafka's certificate is that of a CA: make it anew with basicConstraints=CA:FALSE");
+        }
         KrafkaError::Broker { code, .. } => *code,
         KrafkaError::UnknownTopic { .. } => ErrorCode::UnknownTopicOrPartition,
         KrafkaError::Auth { .. } => return standing(&format!("{error}; check the login and the certificates")),

@@ -1,6 +1,7 @@
 //! The kind `kafka`: entries become records, and records of the `incoming` topics become messages.
 
 mod client;
+pub mod group;
 mod record;
 mod sink;
 mod source;

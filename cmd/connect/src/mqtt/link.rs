@@ -1,5 +1,6 @@
 //! The task that owns the connection of a bridge, and the sink that hands it batches.
 
+use super::Bridge;
 use super::arrivals::Arrivals;
 use super::dial::{Session, Welcome, explain};
 use super::mapping::has_returned;
@@ -8,7 +9,7 @@ use super::rate::SendRate;
 use super::subscriptions::Subscriptions;
 use super::window::{Blame, Offer, STATUS_ID, Window};
 use super::wire::{Transfer, Wire};
-use super::{Bridge, now_us};
+use crate::time::now_us;
 use crate::{Attempt, Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, OrderingKey, Outcome, Record, Sink, target};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, DecodeError};

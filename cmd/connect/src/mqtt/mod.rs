@@ -16,13 +16,13 @@ mod subscriptions;
 mod window;
 mod wire;
 
+use crate::time::now_us;
 use crate::{Attempt, ConfigError, Context, Record, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::ids::keyed_hash;
 use dial::{Dialer, Session};
 use mapping::Mapping;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 struct Bridge {
     config: ConnectorConfig,
@@ -38,10 +38,6 @@ pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, Config
     let dialer = Dialer::new(config, "url", &config.url)?;
     let fallback = config.fallback_url.as_ref().map(|url| Dialer::new(config, "fallback_url", url)).transpose()?;
     Ok(Arc::new(Bridge { config: config.clone(), dialer, fallback, mapping: Mapping::new(config)? }))
-}
-
-fn now_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }
 
 impl Bridge {

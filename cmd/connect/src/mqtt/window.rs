@@ -11,6 +11,7 @@
 use super::dial::{Welcome, explain};
 use super::message::{Head, Message};
 use super::rate::SendRate;
+use crate::record::EXPIRED;
 use crate::{Fault, RecordId};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, encode_ack};
@@ -70,7 +71,7 @@ enum Stage {
     Waiting,
     InFlight,
     Acknowledged,
-    /// It was sent with QoS 0, or has expired.
+    /// It was sent with QoS 0, or is no longer wanted.
     Gone,
     /// The far side takes nothing for now. It waits until the reader tries again.
     Refused,
@@ -340,7 +341,8 @@ impl Window {
         let slot = &self.slots[at];
         let (earlier_id, left_us) = (slot.packet_id, slot.message.expires_at_us.map(|at| at.saturating_sub(now_us)));
         let qos = match earlier_id {
-            None if left_us == Some(0) || slot.record.is_none() => return self.settle(at, Stage::Gone),
+            None if slot.record.is_none() => return self.settle(at, Stage::Gone),
+            None if left_us == Some(0) => return self.settle(at, Stage::Failed(Fault::Bad(EXPIRED.to_owned()))),
             None => slot.message.qos.min(far.qos),
             Some(_) if slot.is_qos_2() => QoS::ExactlyOnce,
             Some(_) => QoS::AtLeastOnce,

@@ -1,7 +1,7 @@
 //! The value of one column, in the text form that the server converts to the column's type.
 
 use super::number::{integer, number};
-use super::time::unambiguous;
+use super::time::{in_utc, unambiguous};
 use crate::template::{Template, Value};
 use crate::{ConfigError, Record};
 use bifro_core::ids::hex;
@@ -30,6 +30,8 @@ pub(super) enum Kind {
     Number,
     /// A date, with or without a time of day, or a range of dates.
     Time,
+    /// A date with a time of day, but without a zone.
+    Timestamp,
     Other,
 }
 
@@ -39,6 +41,7 @@ impl Kind {
             Self::Integer => integer(text),
             Self::Number => number(text).map(Cow::Borrowed),
             Self::Time => unambiguous(text),
+            Self::Timestamp => in_utc(text),
             Self::Other => Ok(text.into()),
         }
     }
@@ -95,7 +98,7 @@ impl Column {
         let text = as_text(&bytes).ok_or("the value has a NUL or is not UTF-8, which only the type bytea can store")?;
         let converted = match form {
             Form::Array(kind) if text.trim_start().starts_with('[') => array_literal(text, kind, 1)?.into(),
-            Form::One(kind) | Form::Array(kind @ Kind::Time) => kind.convert(text)?,
+            Form::One(kind) | Form::Array(kind @ (Kind::Time | Kind::Timestamp)) => kind.convert(text)?,
             _ => text.into(),
         };
         Ok(Some(if let Cow::Owned(text) = converted { text.into_bytes().into() } else { bytes }))

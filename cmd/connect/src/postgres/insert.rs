@@ -47,8 +47,9 @@ fn listed(items: impl Iterator<Item = String>) -> String {
     Vec::from_iter(items).join(", ")
 }
 
-fn on_conflict(target: &Postgres) -> String {
-    let (keys, others): (Vec<&Column>, Vec<_>) = target.columns.iter().partition(|column| column.is_key);
+fn on_conflict(target: &Postgres, table: &Table) -> String {
+    let (keys, others): (Vec<&Column>, Vec<_>) =
+        target.columns[..table.types.len()].iter().partition(|column| column.is_key);
     let update = |Column { quoted, .. }: &Column| match target.keeps_old_values {
         true => format!("{quoted} = coalesce(excluded.{quoted}, bifro_old.{quoted})"),
         false => format!("{quoted} = excluded.{quoted}"),
@@ -104,11 +105,11 @@ impl Insert {
         let into = format!(
             "INSERT INTO {} AS bifro_old ({})",
             target.table,
-            listed(target.columns.iter().map(|it| it.quoted.clone()))
+            listed(target.columns[..values.len()].iter().map(|it| it.quoted.clone()))
         );
-        let one = format!("{into} VALUES ({row}) {};", on_conflict(target));
+        let one = format!("{into} VALUES ({row}) {};", on_conflict(target, &table));
         let insert = Self {
-            bulk: format!("{into} SELECT {row} FROM {new} {}", on_conflict(target)),
+            bulk: format!("{into} SELECT {row} FROM {new} {}", on_conflict(target, &table)),
             conversion: format!("SELECT count(ROW({row})) FROM {all}"),
             cursor: format!("DECLARE bifro_batch NO SCROLL CURSOR FOR SELECT * FROM {new}"),
             upsert_loop: target.upserts().then(|| each_row(&one)),
@@ -143,7 +144,7 @@ impl Insert {
     /// Renders records of one incarnation.
     pub(super) fn rows<'a>(&self, target: &'a Postgres, records: &[Record<'a>]) -> Rows<'a> {
         let incarnation = format!("{:016x}", records.first().map_or(0, |record| record.id.incarnation));
-        let columns = target.columns.iter().map(|_| Vec::with_capacity(records.len())).collect();
+        let columns = self.table.types.iter().map(|_| Vec::with_capacity(records.len())).collect();
         let mut rows = Rows { incarnation, columns, ..Rows::default() };
         for (place, record) in records.iter().enumerate() {
             let mut parts = target.columns.iter().zip(&self.table.types).zip(&mut rows.columns);

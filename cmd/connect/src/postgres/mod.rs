@@ -13,7 +13,6 @@ mod session;
 mod table;
 mod time;
 mod url;
-mod verifier;
 mod writer;
 
 use crate::{Attempt, ConfigError, Context, Fault, Record, Sink, Target};
@@ -28,9 +27,9 @@ use writer::Writer;
 const DEFAULT_TABLE: &str = "mqtt_messages";
 
 /// Name, type and template.
-type Columns = [(&'static str, &'static str, &'static str); 8];
+type Columns = [(&'static str, &'static str, &'static str)];
 
-const DEFAULT_COLUMNS: Columns = [
+const DEFAULT_COLUMNS: &Columns = &[
     ("id", "text NOT NULL", "${id}"),
     ("time", "timestamptz NOT NULL", "${time}"),
     ("tenant", "text NOT NULL", "${tenant}"),
@@ -43,7 +42,7 @@ const DEFAULT_COLUMNS: Columns = [
 
 const SPARKPLUG_TABLE: &str = "sparkplug_metrics";
 
-const SPARKPLUG_COLUMNS: Columns = [
+const SPARKPLUG_COLUMNS: &Columns = &[
     ("time", "timestamptz NOT NULL", "${item.time}"),
     ("group_id", "text NOT NULL", "${json.group}"),
     ("node", "text NOT NULL", "${json.node}"),
@@ -52,7 +51,13 @@ const SPARKPLUG_COLUMNS: Columns = [
     ("type", "text NOT NULL", "${item.type}"),
     ("value", "text", "${item.value}"),
     ("number", "float8", "${item.number}"),
+    ("message", "text", "${json.message}"),
+    ("quality", "text", "${item.quality}"),
+    ("untrusted_value", "text", "${item.untrusted_value?}"),
 ];
+
+/// Further default columns are optional, because the tables that release 0.5 has created lack them.
+const REQUIRED_DEFAULT_COLUMNS: usize = 8;
 
 /// PostgreSQL would cut a longer name.
 const NAME_BYTES_MAX: usize = 63;
@@ -67,32 +72,43 @@ struct Postgres {
     /// In an upsert, NULL does not replace a value.
     keeps_old_values: bool,
     columns: Vec<Column>,
+    /// The table must have this many of them, from the first on.
+    required_columns: usize,
 }
 
 pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
     if config.table.is_none() && !config.columns.is_empty() {
         return Err(ConfigError::new("table", "name the table that has these columns"));
     }
-    let default =
-        if config.is_sparkplug() { (SPARKPLUG_TABLE, &SPARKPLUG_COLUMNS) } else { (DEFAULT_TABLE, &DEFAULT_COLUMNS) };
+    let default = defaults(config);
     let table = config.table.as_deref().unwrap_or(default.0);
     let table = table.splitn(2, '.').map(|name| quoted("table", name)).collect::<Result<Vec<_>, _>>()?.join(".");
     let column = |name: &str, template: &str| {
         Column::parse(name, template, crate::target::tenant(config), config.upsert.iter().any(|key| key == name))
     };
-    let columns: Result<_, _> = if config.columns.is_empty() {
-        default.1.iter().map(|(name, _, template)| column(name, template)).collect()
-    } else {
-        config.columns.iter().map(|(name, template)| column(name, template)).collect()
-    };
+    let columns: Result<_, _> = templates(config).into_iter().map(|(name, template)| column(name, template)).collect();
     let (server, timeout) = (Server::parse(config)?, crate::target::timeout(config));
     let (created, keeps_old_values) = (config.table.is_none().then_some(default), config.keep_old_values == Some(true));
-    let target = Postgres { server, timeout, table, created, keeps_old_values, columns: columns? };
+    let required_columns = if config.columns.is_empty() { REQUIRED_DEFAULT_COLUMNS } else { config.columns.len() };
+    let target = Postgres { server, timeout, table, created, keeps_old_values, columns: columns?, required_columns };
     match config.upsert.iter().find(|key| !target.has_column(key)) {
         Some(key) => Err(ConfigError::new("upsert", format!("{key:?} has no template: add it to columns"))),
         None if keeps_old_values && !target.upserts() => Err(ConfigError::new("keep_old_values", "it needs upsert")),
         None if created.is_some() && target.upserts() => Err(ConfigError::new("table", "upsert needs this key")),
         None => Ok(Arc::new(target)),
+    }
+}
+
+fn defaults(config: &ConnectorConfig) -> (&'static str, &'static Columns) {
+    if config.is_sparkplug() { (SPARKPLUG_TABLE, SPARKPLUG_COLUMNS) } else { (DEFAULT_TABLE, DEFAULT_COLUMNS) }
+}
+
+/// The name and the template of each column.
+pub(crate) fn templates(config: &ConnectorConfig) -> Vec<(&str, &str)> {
+    if config.columns.is_empty() {
+        defaults(config).1.iter().map(|&(name, _, template)| (name, template)).collect()
+    } else {
+        config.columns.iter().map(|(name, template)| (&**name, &**template)).collect()
     }
 }
 

@@ -2,11 +2,9 @@
 
 use super::faults;
 use super::url::Url;
-use super::verifier::Verifier;
 use crate::{ConfigError, Fault, credentials};
 use bifro_api_types::connectors::ConnectorConfig;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode, SslNegotiation};
@@ -104,16 +102,7 @@ impl Server {
     }
 
     fn tls(&self) -> Result<MakeRustlsConnect, Fault> {
-        let (mut tls, ca_file) = (credentials::tls(&self.config)?, self.config.ca_file.as_ref());
-        // Certificates of the public CAs need no exceptions.
-        if ca_file.is_some() || !self.verifies_name {
-            let verifier = Verifier {
-                trusted: ca_file.map(|file| credentials::certificates("ca_file", file)).transpose()?,
-                verifies_name: self.verifies_name,
-                algorithms: tls.crypto_provider().signature_verification_algorithms,
-            };
-            tls.dangerous().set_certificate_verifier(Arc::new(verifier));
-        }
+        let mut tls = credentials::tls_with(&self.config, self.verifies_name)?;
         if self.settings.get_ssl_negotiation() == SslNegotiation::Direct {
             tls.alpn_protocols = vec![b"postgresql".to_vec()];
         }

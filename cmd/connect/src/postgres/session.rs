@@ -98,7 +98,7 @@ impl Session {
         client.batch_execute(&begin(target)).await.map_err(faults::of)?;
         create(client, positions::TABLE, positions::COLUMNS).await.map_err(faults::of)?;
         if let Some((table, columns)) = target.created {
-            let columns = columns.map(|(name, type_name, _)| format!("{name} {type_name}"));
+            let columns = Vec::from_iter(columns.iter().map(|(name, type_name, _)| format!("{name} {type_name}")));
             create(client, table, &columns.join(", ")).await.map_err(faults::of)?;
         }
         let insert = Insert::fit(client, target, Table::describe(client, target).await?).await?;

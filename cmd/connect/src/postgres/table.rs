@@ -1,6 +1,6 @@
 //! The target table, as the server's catalogue describes it now.
 
-use super::column::{Form, Kind};
+use super::column::{Column, Form, Kind};
 use super::{Postgres, faults};
 use crate::Fault;
 use tokio_postgres::types::Type;
@@ -31,7 +31,7 @@ const DESCRIBE: &str = "
 pub(super) struct Table {
     /// With its schema, as `bifro_positions` names it.
     pub(super) name: String,
-    /// Of the columns that have templates.
+    /// Of the columns that have templates, up to the first optional one that the table lacks.
     pub(super) types: Vec<ColumnType>,
 }
 
@@ -49,7 +49,8 @@ impl ColumnType {
         let kind = |part: &str| match part {
             "int2" | "int4" | "int8" => Some(Kind::Integer),
             "float4" | "float8" | "numeric" => Some(Kind::Number),
-            "date" | "timestamp" | "timestamptz" | "daterange" | "tsrange" | "tstzrange" => Some(Kind::Time),
+            "timestamp" => Some(Kind::Timestamp),
+            "date" | "timestamptz" | "daterange" | "tsrange" | "tstzrange" => Some(Kind::Time),
             "datemultirange" | "tsmultirange" | "tstzmultirange" => Some(Kind::Time),
             _ => None,
         };
@@ -76,8 +77,10 @@ impl Table {
                 return Err(Fault::Standing(format!("the column \"{name}\" of {table} is NOT NULL: {remedy}")));
             }
         }
-        let types = target.columns.iter().map(|column| {
-            found.iter().find(|row| row.get::<_, &str>("name") == column.name).map(ColumnType::of).ok_or_else(|| {
+        let find = |column: &Column| found.iter().find(|row| row.get::<_, &str>("name") == column.name);
+        let (required, optional) = target.columns.split_at(target.required_columns);
+        let types = required.iter().chain(optional.iter().take_while(|column| find(column).is_some())).map(|column| {
+            find(column).map(ColumnType::of).ok_or_else(|| {
                 Fault::Standing(format!("{table} has no column {}: add it, or correct columns", column.quoted))
             })
         });

@@ -1,6 +1,6 @@
 //! Numbers in columns for dates and times. PostgreSQL would read their last four digits as month and day.
 
-use crate::time::{rfc3339, unix_nanos};
+use crate::time::{nanos, rfc3339, unix_nanos};
 use std::borrow::Cow;
 
 /// Turns a Unix time into RFC 3339. Other text is left to the server.
@@ -19,6 +19,11 @@ pub(super) fn unambiguous(text: &str) -> Result<Cow<'_, str>, String> {
     Ok(if is_date { text.into() } else { rfc3339(unix_nanos(number)?).into() })
 }
 
+/// The same for the type `timestamp`, which would ignore the zone of a text.
+pub(super) fn in_utc(text: &str) -> Result<Cow<'_, str>, String> {
+    nanos(text.trim()).map_or_else(|_| unambiguous(text), |nanos| Ok(rfc3339(nanos).into()))
+}
+
 /// Whether a number in the text has more digits than a date. Fractions of a second do not count.
 fn has_long_number(text: &str) -> bool {
     let mut numbers = text.split(|it: char| !it.is_ascii_digit() && it != '.');
@@ -35,6 +40,12 @@ fn has_unclear_day(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_column_without_a_zone_gets_utc() {
+        assert_eq!(in_utc("2026-01-02T04:04:05+01:00").unwrap(), "2026-01-02T03:04:05.000000Z");
+        assert_eq!(in_utc("2026-01-02 04:04:05").unwrap(), "2026-01-02 04:04:05");
+    }
 
     #[test]
     fn a_date_that_can_be_read_in_two_ways_is_refused() {

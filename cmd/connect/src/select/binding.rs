@@ -51,7 +51,6 @@ pub(super) struct Binder<'a> {
     pub(super) habit: Option<&'static str>,
     pub(super) has_items: bool,
     pub(super) inputs: Vec<Input>,
-    pub(super) doubt: Option<&'a str>,
 }
 
 /// The name and the steps of an expression such as `json.a["b"][0]`.
@@ -191,7 +190,7 @@ impl Binder<'_> {
         })
     }
 
-    fn doubt_about(&self, call: &CallExpr, depth: u16) -> Option<&'static str> {
+    fn mistake_in(&self, call: &CallExpr, depth: u16) -> Option<&'static str> {
         let (name, parts) = (&*call.func_name, || call.target.as_deref().into_iter().chain(&call.args));
         let names = |wanted: Field| parts().any(|part| self.field(part).as_ref() == Some(&wanted));
         if depth == 1 && ARITHMETIC.contains(&name) {
@@ -239,7 +238,9 @@ impl Binder<'_> {
         let (usage, parts): (_, Vec<&mut IdedExpr>) = match expr {
             Expr::Literal(_) | Expr::Ident(_) => return Ok(()),
             Expr::Call(call) => {
-                self.doubt = self.doubt.or_else(|| self.doubt_about(call, depth));
+                if let Some(mistake) = self.mistake_in(call, depth) {
+                    return Err(mistake.to_owned());
+                }
                 widen_integers(call);
                 (self.usage_in(call)?, call.target.as_deref_mut().into_iter().chain(&mut call.args).collect())
             }

@@ -36,8 +36,6 @@ pub(super) struct Condition {
     expression: IdedExpr,
     inputs: Vec<Input>,
     source_bytes: usize,
-    /// The first part that cannot do what it seems to say.
-    doubt: Option<String>,
 }
 
 /// As CEL prescribes for JSON, numbers are doubles. So `21` and `21.0` behave alike.
@@ -133,6 +131,9 @@ impl Input {
 impl Condition {
     pub(super) fn parse(source: &str, has_items: bool) -> Result<Self, String> {
         let (prepared, habit) = (&Prepared::of(source), habits::remedy(source));
+        if let Some(remedy) = &prepared.hyphen {
+            return Err(remedy.clone());
+        }
         let remedy = habit.unwrap_or(SYNTAX);
         let parsed = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(&prepared.source);
         let parsed = parsed.map_err(|all| match all.errors.first() {
@@ -142,15 +143,9 @@ impl Condition {
             Some(error) => format!("at column {}: {}; {remedy}", error.pos.1, prepared.restore(&error.msg)),
             None => all.to_string(),
         });
-        let mut binder = Binder { prepared, habit, has_items, inputs: Vec::new(), doubt: prepared.hyphen.as_deref() };
-        let bound = parsed.and_then(|mut it| binder.bind(&mut it.expr, Usage::Truth, 1).map(|()| it));
-        let expression = bound.map_err(|problem| prepared.hyphen.clone().unwrap_or(problem))?;
-        Ok(Self {
-            expression,
-            inputs: binder.inputs,
-            source_bytes: source.len(),
-            doubt: binder.doubt.map(str::to_owned),
-        })
+        let (mut expression, mut binder) = (parsed?, Binder { prepared, habit, has_items, inputs: Vec::new() });
+        binder.bind(&mut expression.expr, Usage::Truth, 1)?;
+        Ok(Self { expression, inputs: binder.inputs, source_bytes: source.len() })
     }
 
     /// The name and the field of each value that it reads.
@@ -158,8 +153,8 @@ impl Condition {
         self.inputs.iter().filter(|input| input.usage != Usage::Presence).map(|input| (&*input.name, &input.field))
     }
 
-    /// What to write instead, if it cannot do what it seems to say.
-    pub(super) fn doubt(&self, may_be_missing: impl Fn(&Field) -> bool) -> Option<String> {
+    /// What to write instead, if it leaves out a message without some value although it seems to let that pass.
+    pub(super) fn surprise(&self, may_be_missing: impl Fn(&Field) -> bool) -> Option<String> {
         let surprises = |(_, missing): &(&str, &Field)| {
             let relation = |variable: &str| match self.inputs.iter().find(|input| input.variable == variable) {
                 Some(input) if input.field == **missing && input.usage == Usage::Presence => Relation::IsPresence,
@@ -168,13 +163,11 @@ impl Condition {
             };
             may_be_missing(missing) && absence::surprises(&self.expression.expr, &relation)
         };
-        self.doubt.clone().or_else(|| {
-            let (name, _) = self.fields().find(surprises)?;
-            Some(format!(
-                "this leaves out all messages without {name}. To deliver them, write `(!has({name}) || …)` for that \
+        let (name, _) = self.fields().find(surprises)?;
+        Some(format!(
+            "this leaves out all messages without {name}. To deliver them, write `(!has({name}) || …)` for that \
                  part. To leave them out, write `{name} != null && …`"
-            ))
-        })
+        ))
     }
 
     /// The condition is false if its result depends on a missing value. It fails if that value is unclear instead.

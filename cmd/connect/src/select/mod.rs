@@ -3,23 +3,23 @@
 mod absence;
 mod binding;
 mod condition;
-mod doubts;
 mod habits;
+mod mistakes;
 pub(crate) mod senml;
 mod syntax;
 #[cfg(test)]
 mod tests;
 mod watch;
 
-pub use doubts::doubts;
+pub use mistakes::mistakes;
 pub use watch::Findings;
 pub(crate) use watch::Watch;
 
 use crate::json::Json;
-use crate::path::{Path, follow, take_path};
+use crate::path::{Path, Step, follow, take_path};
 use crate::template::{self, Field};
-use crate::{ConfigError, Decoded, Limit, Record};
-use bifro_api_types::connectors::ConnectorConfig;
+use crate::{ConfigError, Decoded, Limit, Record, postgres};
+use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyValue, PropertyWriter};
 use condition::Condition;
@@ -48,6 +48,8 @@ pub(crate) struct Selection {
     /// With its source.
     each: Option<(String, Array)>,
     when: Option<Condition>,
+    /// Metrics of Sparkplug with this flag are left out.
+    unwanted_flag: Option<&'static str>,
 }
 
 /// A record that is wanted, or one for which the condition fails with a reason.
@@ -72,6 +74,23 @@ fn array(source: &str) -> Result<Array, ConfigError> {
     }
 }
 
+/// The flag of the metrics that the target must not get. A history does not want transient ones (Sparkplug 3.0,
+/// "Metric"). In a table of last values, historical ones would replace newer values.
+fn unwanted_flag(config: &ConnectorConfig) -> Option<&'static str> {
+    const TIMES: [&str; 3] = ["${item.time", "${json.time", "${time"];
+    let has_time = |(name, template): &(&str, &str)| {
+        config.upsert.iter().any(|key| key == name) && TIMES.iter().any(|time| template.contains(time))
+    };
+    match config.kind {
+        _ if !config.is_sparkplug() => None,
+        ConnectorKind::Postgres if config.upsert.is_empty() || postgres::templates(config).iter().any(has_time) => {
+            Some("transient")
+        }
+        ConnectorKind::Postgres => Some("historical"),
+        _ => (config.format.as_deref() == Some("influx")).then_some("transient"),
+    }
+}
+
 fn property(value: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     PropertyWriter::new(&mut bytes).pair(PropertyId::UserProperty, ELEMENTS_PROPERTY, value);
@@ -92,7 +111,12 @@ impl Selection {
         let each = config.each.as_ref().map(|source| Ok((source.clone(), array(source)?))).transpose()?;
         let each = each.or_else(|| config.is_sparkplug().then(|| ("json.metrics".to_owned(), Array::Metrics)));
         let when = config.when.as_ref().map(|source| Condition::parse(source, each.is_some())).transpose();
-        Ok(Self { each, when: when.map_err(|problem| ConfigError::new("when", problem))? })
+        let when = when.map_err(|problem| ConfigError::new("when", problem))?;
+        // A condition that names the flag decides itself.
+        let names =
+            |flag| when.iter().flat_map(Condition::fields).any(|(_, it)| *it == Field::Item(vec![Step::bare(flag)]));
+        let unwanted_flag = unwanted_flag(config).filter(|flag| !names(*flag));
+        Ok(Self { each, when, unwanted_flag })
     }
 
     /// Whether messages have elements.
@@ -151,7 +175,7 @@ impl Selection {
             Ok(None) => add(whole, test(whole)),
             Ok(Some(array)) => {
                 let is_wanted = |it: &Record<'_>| only.zip(it.id.item).is_none_or(|(only, at)| only.contains(&at));
-                for record in message.elements(array).filter(is_wanted) {
+                for record in message.elements(array).filter(|it| is_wanted(it) && !self.omits(it)) {
                     add(record, self.check(&record).and_then(|()| test(record)));
                 }
                 return array.members().len();
@@ -160,6 +184,11 @@ impl Selection {
             Err(reason) => add(whole, if test(whole) == Ok(false) { Ok(false) } else { Err(reason) }),
         }
         1
+    }
+
+    fn omits(&self, record: &Record<'_>) -> bool {
+        let flag = record.item.zip(self.unwanted_flag).and_then(|(metric, flag)| metric.member(flag));
+        flag.is_some_and(|it| it.raw() == "true")
     }
 
     /// Fails for an element that stands for its problem.

@@ -102,8 +102,13 @@ fn sum(base: Option<Json<'_>>, own: Option<Json<'_>>) -> Result<Box<RawValue>, S
         let sum = field.raw().parse().ok().map(|number: f64| sum + number);
         sum.filter(|sum| sum.is_finite()).ok_or_else(|| format!("{} is not a number", field.key()))
     })?;
+    let has_all_digits = |field: Option<Json<'_>>, scaled| {
+        field.is_none_or(|field| field.raw().parse::<f64>() == unscaled(scaled, 18).get().parse())
+    };
     Ok(match (scaled(base, 18), scaled(own, 18)) {
-        (Ok(base), Ok(own)) if rough.abs() > 1e-3 => unscaled(base + own, 18),
+        (Ok(one), Ok(other)) if rough.abs() > 1e-3 || has_all_digits(base, one) && has_all_digits(own, other) => {
+            unscaled(one + other, 18)
+        }
         _ => to_raw_value(&rough).expect("it is finite"),
     })
 }

@@ -56,6 +56,7 @@ fn a_clear_value_is_right_and_an_unclear_one_is_named() {
         (ZIGBEE, "${json.state|number}", "!${json.state}: it is not a number"),
         (ZIGBEE, "${json.last_seen|unix_ms} ${time|unix_s}", "1772366400250 1800000000"),
         (SHELLY, "${json.params.ts|rfc3339} ${json.params.switch:0.apower}", "2026-03-01T12:00:00.250000Z 31.0"),
+        (THINGS, "${json.received_at|rfc3339}", "2026-03-01T12:00:00.123456789Z"),
         ("2026-03-01T13:00:00+0100", "${payload|unix_s}", "1772366400"),
         (SHELLY, "${json.params.uptime|rfc3339}", "!${json.params.uptime}: the number is not a Unix time"),
         (THINGS, "${json.received_at|unix_ns} ${json.uplink_message.f_cnt}", "1772366400123456789 9007199254740993"),
@@ -133,11 +134,11 @@ fn whole_numbers_mix_with_others() {
 }
 
 #[test]
-fn what_cannot_be_meant_is_doubted_with_the_remedy() {
-    let doubt = |keys: serde_json::Value| {
+fn what_cannot_be_meant_is_refused_with_the_remedy() {
+    let mistake = |keys: serde_json::Value| {
         let mut all = serde_json::json!({ "name": "a", "kind": "http", "url": "http://h", "filters": ["a/+/#"] });
         all.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
-        doubts(&serde_json::from_value(all).unwrap()).first().map_or_default(ToString::to_string)
+        mistakes(&serde_json::from_value(all).unwrap()).first().map_or_default(ToString::to_string)
     };
     for (key, text, expected) in [
         ("when", "json.mode != 'test'", "without json.mode. To deliver them, write `(!has(json.mode) || …)`"),
@@ -175,12 +176,12 @@ fn what_cannot_be_meant_is_doubted_with_the_remedy() {
         ("body", r#"{"a": {"b": "$${json.t} costs $1, see json.org"}}"#, ""),
         ("each", "json.list[*]", "`each` takes all elements"),
     ] {
-        let found = doubt(serde_json::json!({ key: text }));
+        let found = mistake(serde_json::json!({ key: text }));
         assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{text}: {found}");
     }
-    assert!(doubt(serde_json::json!({ "format": "influx", "url": "http://h/write?precision=us" })).ends_with("=u"));
-    assert!(doubt(serde_json::json!({ "decode": "sparkplug", "body": "${item.ts?}" })).contains("item has the keys"));
-    assert_eq!(doubt(serde_json::json!({ "decode": "sparkplug", "when": "item.name != 'bdSeq'" })), "");
+    assert!(mistake(serde_json::json!({ "format": "influx", "url": "http://h/write?precision=us" })).ends_with("=u"));
+    assert!(mistake(serde_json::json!({ "decode": "sparkplug", "body": "${item.ts?}" })).contains("item has the keys"));
+    assert_eq!(mistake(serde_json::json!({ "decode": "sparkplug", "when": "item.name != 'bdSeq'" })), "");
 }
 
 #[test]
@@ -290,6 +291,7 @@ fn each_element_is_a_record() {
             "${item.v}",
             "20.2; 9007199254741003.0",
         ),
+        (r#"[{"bv":0.0001,"v":0.0002},{"bv":0,"v":1e-30}]"#, "senml", "", "${item.v}", "0.0003; 1e-30"),
         (NANOS, "senml", "", "${item.t}", "1772366400.000000001; 1772366400.000000002; 1772366399.5"),
         ("[7]", "json", "", "${id}", "0000000000000000-0000000000000000-0"),
         ("[]", "json", "", "x", ""),
@@ -298,6 +300,26 @@ fn each_element_is_a_record() {
         (ZIGBEE, "json.values", "has(json.values) && item > 0", "x", ""),
     ] {
         assert_like(&records(payload, each, when, body), expected);
+    }
+}
+
+#[test]
+fn a_history_omits_transient_metrics_and_a_table_of_last_values_historical_ones() {
+    use serde_json::json;
+    // Three Booleans: a plain one, a transient one and a historical one.
+    let payload = b"\x12\x05\x0a\x01p\x70\x01\x12\x07\x0a\x01t\x70\x01\x30\x01\x12\x07\x0a\x01h\x70\x01\x28\x01";
+    for (mut keys, expected) in [
+        (json!({ "kind": "postgres" }), &[0, 2][..]),
+        (json!({ "kind": "postgres", "upsert": ["node", "name", "time"] }), &[0, 2]),
+        (json!({ "kind": "postgres", "upsert": ["node", "name"] }), &[0, 1]),
+        (json!({ "kind": "postgres", "when": "item.transient" }), &[1]),
+        (json!({ "kind": "http", "format": "influx" }), &[0, 2]),
+        (json!({ "kind": "kafka" }), &[0, 1, 2]),
+    ] {
+        (keys["name"], keys["decode"]) = ("c".into(), "sparkplug".into());
+        let entry = PartitionEntry::new("spBv1.0/g/NDATA/n", payload);
+        let trial = crate::Trial::new(&serde_json::from_value(keys.clone()).unwrap(), entry).unwrap();
+        assert_eq!(Vec::from_iter(trial.records().iter().filter_map(|(it, _)| it.id.item)), expected, "{keys}");
     }
 }
 
@@ -351,6 +373,7 @@ fn each_place_of_a_point_has_its_escapes() {
         (r#"{"m":"a"}"#, "!the message has a value for none"),
         (r##"{"m":"#a","f":1}"##, "!the measurement cannot"),
         (r#"{"m":"a","f":"1,g=2"}"#, "!${json.f}: it is not a number"),
+        (r#"{"m":"a","f":9007199254740993}"#, "!${json.f}: a float would change"),
         (r#"{"m":"a","i":21.5}"#, "!${json.i}: it is not a whole number"),
         (r#"{"m":"a","s":"\nb f=1"}"#, "!${json.s}: the line protocol cannot"),
         (r#"{"m":"a","t":"b\\","f":1}"#, "!${json.t}: a name or tag cannot"),

@@ -45,7 +45,7 @@ impl Conversion {
             (Self::Number, _) => {
                 Value::Json(as_number(value.as_text()?).ok_or("it is not a number")?.into_owned().into())
             }
-            (Self::Rfc3339, _) => text(time::rfc3339(time::nanos(value.as_text()?.trim())?)),
+            (Self::Rfc3339, _) => text(time::exact_rfc3339(time::nanos(value.as_text()?.trim())?)),
             (Self::Unix(unit), _) => Value::Json((time::nanos(value.as_text()?.trim())? / unit).to_string().into()),
             (Self::Json, Value::Json(json)) => Value::Json(json.replace(['\r', '\n'], " ").into()),
             (Self::Json, _) => Value::Json(serde_json::Value::from(value.as_text()?).to_string().into()),

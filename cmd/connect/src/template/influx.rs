@@ -105,6 +105,13 @@ fn name(text: &str, special: &str, out: &mut String) -> Result<(), &'static str>
 
 fn number(text: &str, out: &mut String) -> Result<(), &'static str> {
     let plain = as_number(text).or_else(|| text.trim().parse::<bool>().is_ok().then(|| text.trim().into()));
+    if plain
+        .as_ref()
+        .and_then(|it| it.parse::<i64>().ok())
+        .is_some_and(|whole| whole as f64 as i128 != i128::from(whole))
+    {
+        return Err("a float would change this number: write i behind the placeholder, for an integer field");
+    }
     plain.map(|it| out.push_str(&it)).ok_or("it is not a number or a boolean: put a text field between quotes")
 }
 
@@ -149,7 +156,7 @@ fn precision(url: &str) -> Option<&str> {
 }
 
 /// InfluxDB 1 takes a precision that it does not know for nanoseconds.
-pub(crate) fn precision_doubt(url: &str) -> Option<ConfigError> {
+pub(crate) fn precision_mistake(url: &str) -> Option<ConfigError> {
     let known = match precision(url).filter(|_| !url.contains("/api/"))? {
         "us" | "microsecond" => "u",
         "millisecond" => "ms",

@@ -8,7 +8,7 @@ mod influx;
 
 pub(crate) use conversion::ENCODED_IN_URLS;
 pub(crate) use field::{Field, Value};
-pub(crate) use influx::{Points, precision_doubt};
+pub(crate) use influx::{Points, precision_mistake};
 
 use crate::path::{NO_CALCULATIONS, take_path};
 use crate::{ConfigError, Record};

@@ -15,7 +15,7 @@ use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_broker::TenantPolicy;
 use bifro_config::queues::Definition;
 use bifro_config::secrets;
-use bifro_connect::{Preview, Trial, doubts, made_up_sample};
+use bifro_connect::{Preview, Trial, group, made_up_sample};
 use bifro_core::queue::{Entries, LogKind, PartitionEntry, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::{clock, message};
@@ -52,18 +52,18 @@ pub async fn show_connector(control: Arc<Control>, who: Principal, query: QueueN
         .ok_or_else(|| missing("connector", &key))
 }
 
-/// Fills in the tenant, and the secrets that are sent as they were shown.
-fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig) -> Answer<ConnectorConfig> {
+/// Fills in the tenant, the consumer group, and the secrets that are sent as they were shown.
+async fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig) -> Answer<ConnectorConfig> {
     let key = named(who, config.tenant.take(), config.name.clone())?;
     let before = declared(queues, &key);
     before.iter().for_each(|before| secrets::reveal(&mut config, before));
     secrets::check_revealed(&config).map_err(invalid)?;
-    // What was accepted once can be declared again, as a pause does.
-    let known = before.as_ref().map_or_default(doubts);
-    match doubts(&config).into_iter().find(|doubt| !known.contains(doubt)) {
-        Some(doubt) => Err(invalid(doubt)),
-        None => Ok(ConnectorConfig { tenant: Some(key.tenant), ..config }),
+    config.tenant = Some(key.tenant.clone());
+    if group::is_unnamed(&config) {
+        let cluster = queues.cluster_number().await?;
+        queues.catalog().name_group(&key, &mut config, Some(cluster));
     }
+    Ok(config)
 }
 
 pub async fn set_connector(
@@ -76,7 +76,7 @@ pub async fn set_connector(
     check_author(&control.queues, &key)?;
     check_members(&control, &config)?;
     let is_new = control.queues.catalog().revision(&key) == 0;
-    let definition = Definition::Connector(complete(&control.queues, &who, config)?.into());
+    let definition = Definition::Connector(complete(&control.queues, &who, config).await?.into());
     let mut changed = declare(&control, &who, &arrival, definition).await?;
     // A connector that is made in a copy has nothing of the original.
     if let Some(consent) = control.directory.consent_in_copy(&key.tenant, &key.name).filter(|_| is_new) {
@@ -146,7 +146,7 @@ fn just_received(entry: PartitionEntry<'_>) -> PartitionEntry<'_> {
 pub async fn test_connector(control: Arc<Control>, who: Principal, trial: ConnectorTrial) -> Answer<TrialResult> {
     let (key, config, is_in_file) = match (trial.connector, trial.config) {
         (None, Some(config)) => {
-            let config = complete(&control.queues, &who, config)?;
+            let config = complete(&control.queues, &who, config).await?;
             (QueueKey::of(&Definition::Connector(config.clone().into()).check().map_err(invalid)?), config, false)
         }
         (Some(name), None) => {
@@ -193,10 +193,12 @@ pub(super) fn declared(queues: &Queues, key: &QueueKey) -> Option<ConnectorConfi
     queues.catalog().get(key)?.definition.connector().cloned()
 }
 
-/// A node of 0.4 cannot read a declaration with these keys, and would stop filling its queue.
+/// A node of 0.5 cannot read a declaration with a newer key, and would stop filling its queue.
 fn check_members(control: &Control, config: &ConnectorConfig) -> Answer<()> {
-    match older_members(control).filter(|_| config.decode.is_some() || config.keep_old_values.is_some()) {
-        Some(older) => Err(Problem::conflict(format!("decode and keep_old_values need 0.5 on all nodes, but {older}"))),
+    match older_members(control).filter(|_| config.for_previous_release() != *config) {
+        Some(older) => Err(Problem::conflict(format!(
+            "deliver_expired, reorder_timeout_ms and accept_any_host_name need 0.6 on all nodes, but {older}"
+        ))),
         None => Ok(()),
     }
 }

@@ -129,9 +129,11 @@ fn check_replacement(queues: &Queues, who: &Principal, key: &QueueKey, new: &Def
         }
         return Ok(());
     };
+    // Other partitions may be the remedy for a stored connector that is no longer accepted.
+    let is_held = old.definition.connector().is_some_and(|config| !bifro_connect::mistakes(config).is_empty());
     let problem = if old.definition.connector().is_some() != new.connector().is_some() {
         "a queue and a connector of one tenant cannot have the same name"
-    } else if !new.shape().is_ok_and(|shape| old.shape.has(shape.first)) {
+    } else if !is_held && !new.shape().is_ok_and(|shape| old.shape.has(shape.first)) {
         "partitions and partition_by cannot be changed, because that would break the order: use a new name"
     } else {
         return Ok(());

@@ -16,7 +16,7 @@ use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::{MessageProperties, NewMessage, NewRequest, Replied};
 use bifro_broker::{AdminCommand, ExpectedReply, IdPlace};
-use bifro_connect::lenient_json;
+use bifro_connect::{JsonPath, is_copy_of_command};
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::ids::{PublisherKey, keyed_hash};
@@ -29,7 +29,6 @@ use bifro_mqtt::session::Published;
 use bifro_mqtt::topic::{check_filter, filter_matches};
 use reqwest::StatusCode;
 use serde_json::value::RawValue;
-use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -60,7 +59,9 @@ pub async fn send_request(
     let awaited = match &place {
         Place::Correlation => " with the Correlation Data of the command (MQTT 5)".to_owned(),
         Place::Level(..) => String::new(),
-        Place::Field(keys) => format!(" that is valid JSON with {id} in the field {}", keys.join(".")),
+        Place::Field(_) => {
+            format!(" that is valid JSON with {id} in the field {}", new.id_field.as_deref().unwrap_or_default())
+        }
     };
     let (client, command) = prepare(local, who, command(new, &id, &reply_topic, timeout)?)?;
     // A command with QoS 0 would vanish, and its caller wait in vain.
@@ -95,8 +96,8 @@ enum Place {
     Correlation,
     /// In a level of its topic, between two texts.
     Level(usize, String, String),
-    /// In its JSON, behind these keys.
-    Field(Vec<String>),
+    /// In its JSON.
+    Field(JsonPath),
 }
 
 impl IdPlace for Place {
@@ -105,22 +106,23 @@ impl IdPlace for Place {
     }
 
     fn id_in(&self, message: &MessageView<'_>) -> Option<Vec<u8>> {
+        if is_copy_of_command(message.topic, message.properties) {
+            return None;
+        }
         match self {
             Self::Correlation => Properties::new(message.properties).correlation_data().map(<[u8]>::to_vec),
             Self::Level(level, before, after) => {
                 Some(message.topic.split('/').nth(*level)?.strip_circumfix(before, after)?.into())
             }
-            Self::Field(keys) => field_of(&lenient_json(message.payload), keys).map(String::into_bytes),
+            Self::Field(path) => path.find(message.payload).map(|value| id_text(&value).into_bytes()),
         }
     }
 }
 
 /// A string without its quotes, or a number as an integer.
-fn field_of(json: &str, keys: &[String]) -> Option<String> {
-    let member = |json, key| serde_json::from_str::<HashMap<String, &RawValue>>(json).ok()?.remove(key);
-    let value = keys.iter().try_fold(json, |json, key| member(json, key).map(RawValue::get))?;
+fn id_text(value: &str) -> String {
     let double = || value.parse::<f64>().ok().filter(|_| value.contains(['.', 'e', 'E']));
-    Some(serde_json::from_str(value).unwrap_or_else(|_| double().map_or_else(|| value.to_owned(), |it| it.to_string())))
+    serde_json::from_str(value).unwrap_or_else(|_| double().map_or_else(|| value.to_owned(), |it| it.to_string()))
 }
 
 /// A double holds it exactly, so it may pass through JSON as a number. Only the command tells it.
@@ -153,10 +155,7 @@ fn listening(reply_topic: &str, id_field: Option<&str>, id: &str) -> Answer<(Str
     let around = levels.iter().enumerate().find_map(|(at, level)| Some((at, level.split_once(ID)?)));
     let place = match (id_field, around) {
         _ if reply_topic.matches(ID).count() > 1 => return Err(invalid("it may have ${id} only once".to_owned())),
-        (Some(field), _) if field.split('.').any(str::is_empty) || field.starts_with(['$', '/']) => {
-            return Err(Problem::invalid("id_field", "name the keys with dots between them, such as header.id"));
-        }
-        (Some(field), _) => Place::Field(field.split('.').map(str::to_owned).collect()),
+        (Some(field), _) => Place::Field(JsonPath::parse(field).map_err(|why| Problem::invalid("id_field", why))?),
         (None, Some((at, (before, after)))) => Place::Level(at, before.to_owned(), after.to_owned()),
         (None, None) => Place::Correlation,
     };
@@ -274,6 +273,17 @@ mod tests {
         assert_eq!(found("res/${id}.json", None, "res/8", ""), expected("res/+", None));
         assert_eq!(found("$r${id}/a", None, "$r7/a", ""), expected("$r7/a", Some("7")));
         assert_eq!(found("res", None, "res", "7"), expected("res", None));
+    }
+
+    #[test]
+    fn the_field_has_the_paths_of_connectors() {
+        let payload = r#"{"results":[{"id":7}],"a.b":7,"$id":7}"#;
+        for path in ["results[0].id", "results.0.id", "json.results[-1].id", r#"["a.b"]"#, "json['$id']"] {
+            assert_eq!(found("res", Some(path), "res", payload).1.as_deref(), Some("7"), "{path}");
+        }
+        for path in ["", "a..b", "a.", "$.id", "/id", "results[*].id", "results[0", "a?.b", "id|number"] {
+            assert!(listening("res", Some(path), "7").is_err(), "{path}");
+        }
     }
 
     #[test]

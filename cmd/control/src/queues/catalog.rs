@@ -12,9 +12,11 @@
 use crate::clock;
 use crate::local::Local;
 use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
+use bifro_api_types::connectors::ConnectorConfig;
 use bifro_api_types::queues::DeclaredIn;
 use bifro_config::queues::{Definition, Shape, files_of};
 use bifro_config::secrets;
+use bifro_connect::group;
 use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;
 use serde::{Deserialize, Serialize};
@@ -77,6 +79,8 @@ pub(crate) struct Known {
     pub(crate) authors: Vec<String>,
     /// Their declarations are not all [alike](is_alike).
     pub(super) is_disputed: bool,
+    /// One of them has no `client_id`, and so reads Kafka in the [group](bifro_connect::group) of release 0.5.
+    has_plain_group: bool,
     /// The newest version of any of its records.
     pub(crate) revision: u64,
     /// A digest of its records.
@@ -105,6 +109,7 @@ impl Known {
             {
                 let declared_in = if author == BY_API { DeclaredIn::Api } else { DeclaredIn::File };
                 known.is_disputed |= known.declared.as_ref().is_some_and(|it| !is_alike(&it.definition, &definition));
+                known.has_plain_group |= definition.connector().is_some_and(group::is_unnamed);
                 known.declared = Some(Declared { definition, shape, declared_in });
                 known.authors.push(author.to_owned());
             }
@@ -143,6 +148,15 @@ impl Catalog {
 
     pub(crate) fn declared(&self) -> impl Iterator<Item = (&QueueKey, &Declared)> {
         self.queues.iter().filter_map(|(key, known)| Some((key, known.declared.as_ref()?)))
+    }
+
+    /// Names the consumer group of a connector that reads from Kafka. It keeps the group that it has. If it has none
+    /// yet, it gets one of `cluster`.
+    pub(crate) fn name_group(&self, key: &QueueKey, config: &mut ConnectorConfig, cluster: Option<u64>) {
+        if group::is_unnamed(config) && !self.queues.get(key).is_some_and(|known| known.has_plain_group) {
+            let present = self.get(key).and_then(|it| it.definition.connector()).and_then(group::generated);
+            config.client_id = present.map(str::to_owned).or_else(|| Some(group::generate(config, cluster?)));
+        }
     }
 
     /// Whether a file's connector has the name of a queue that the API has made. The connector is not declared then,
@@ -189,7 +203,8 @@ pub(super) fn removed_nodes(local: &Local) -> Vec<String> {
     removed.map(|member| member.announcement.id.to_string()).collect()
 }
 
-/// Whether two declarations differ at most in secrets and paths, which each node has of its own.
+/// Whether two declarations differ at most in secrets and paths, which each node has of its own. If one has none of the
+/// keys of 0.6, these do not count either, because records lack them while a member runs 0.5.
 pub(super) fn is_alike(one: &Definition, other: &Definition) -> bool {
     let shared = |definition| {
         let mut shared = without_secrets(definition);
@@ -198,7 +213,19 @@ pub(super) fn is_alike(one: &Definition, other: &Definition) -> bool {
         }
         shared
     };
-    shared(one) == shared(other)
+    let (one, other) = (shared(one), shared(other));
+    one == other || for_previous_release(&one) == other || one == for_previous_release(&other)
+}
+
+pub(super) fn for_previous_release(definition: &Definition) -> Definition {
+    match definition {
+        Definition::Connector(config) => Definition::Connector(config.for_previous_release().into()),
+        Definition::Queue(config) => {
+            let mut config = config.clone();
+            config.keep_order = None;
+            Definition::Queue(config)
+        }
+    }
 }
 
 pub(crate) fn without_secrets(definition: &Definition) -> Definition {

@@ -122,7 +122,11 @@ impl Publisher {
 
 impl Inlet for Publisher {
     fn check(&self, entry: &PartitionEntry<'_>) -> Result<(), String> {
-        check(entry, &self.link.control.local.policies.policy(&self.link.partition.tenant).0)
+        let settings = self.link.control.local.policies.policy(&self.link.partition.tenant).0;
+        if entry.retain && !settings.retain_enabled {
+            return Err("it cannot be retained: set the tenant's retain_enabled, or remove retain".to_owned());
+        }
+        check(entry, &settings)
     }
 
     fn publish<'a>(&'a self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, ()> {

@@ -35,21 +35,22 @@ use super::local::Local;
 use super::tasks::spawn;
 use super::{Control, clock, lock, replication};
 use crate::cells::Phase;
+use crate::cluster::upgrade::older_members;
 use bifro_access::auth::LoadError;
-use bifro_access::directory::{Directory, Record};
+use bifro_access::directory::Directory;
 use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
 use bifro_broker::{AdminCommand, QueueHooks, TenantPolicy};
 use bifro_config::Loaded;
 use bifro_config::queues::Definition;
-use bifro_connect::Fault;
+use bifro_connect::{Fault, group};
 use bifro_core::config::StoreDurability;
+use bifro_core::ids::keyed_hash;
 use bifro_core::jobs::NEEDS_MAXIMUM_QOS_1;
 use bifro_core::queue::{LogKind, PRESENCE_PREFIX, QueueSelector};
 use bifro_core::ranges::Placement;
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::timing::api::{QUEUE_REST_MAX, SHARD_TIMEOUT};
-use bifro_core::version::FeatureLevel;
 use bifro_events::reports::Hooks;
 use bookmarks::Bookmarks;
 use catalog::Catalog;
@@ -147,6 +148,10 @@ impl Queues {
                 return Err(LoadError::setting(format!("queue[{at}]"), NEEDS_MAXIMUM_QOS_1));
             }
         }
+        if !loaded.config.roles.connector && loaded.config.cluster.is_none() && !loaded.queues.connector.is_empty() {
+            let problem = "no node would run the connectors: remove this key, or give them paused = true instead";
+            return Err(LoadError::setting("roles.connector", problem));
+        }
         for (at, config) in loaded.queues.connector.iter().enumerate().filter(|_| loaded.config.roles.connector) {
             let unreadable = |fault: Fault| LoadError::setting(format!("connector[{at}]"), fault.to_string());
             bifro_connect::check_files(config).map_err(unreadable)?;
@@ -192,8 +197,19 @@ impl Queues {
 
     /// What this node's file declares, unless a newer declaration differs.
     pub(super) fn own_file(&self, key: &QueueKey) -> Option<Definition> {
-        let (catalog, own) = (self.catalog(), lock(&self.file).get(key).cloned()?);
+        let (catalog, mut own) = (self.catalog(), lock(&self.file).get(key).cloned()?);
+        if let Definition::Connector(config) = &mut own {
+            catalog.name_group(key, config, None);
+        }
         catalog::is_alike(&catalog.get(key)?.definition, &own).then_some(own)
+    }
+
+    /// The same on all nodes of a cluster, and different between clusters.
+    pub(super) async fn cluster_number(&self) -> Result<u64, Problem> {
+        if self.placement.get().is_none() {
+            Led::read(self, QueueSelector::default()).await?;
+        }
+        Ok(keyed_hash(self.placement.get().expect("reading has set it").seed, &[b"connectors"]))
     }
 
     /// Runs a task on the threads of connectors.
@@ -239,26 +255,40 @@ fn presence_tenants(catalog: &Catalog) -> Option<BTreeSet<String>> {
 /// Makes this node's declarations equal to its file. Returns the queues of the file.
 async fn declare_file(control: &Arc<Control>) -> Arc<BTreeMap<QueueKey, Definition>> {
     let file = lock(&control.queues.file).clone();
-    let mut shared = (*file).clone();
-    // A node of 0.5 could not read the declaration, and would stop filling the queue.
-    if control.peers.level() < FeatureLevel::V0_6 {
-        for definition in shared.values_mut() {
-            if let Definition::Queue(config) = definition {
-                config.keep_order = None;
-            }
-        }
-    }
-    let mut records = control.queues.catalog().differences(&control.local, &control.directory, &shared);
-    records.extend(Vec::from_iter(records.iter().filter_map(|record| relayout::mark_for(&control.queues, record))));
-    if !records.is_empty()
-        && let Err(Problem { detail: problem, .. }) = write_declarations(control, records).await
-    {
+    if let Err(Problem { detail: problem, .. }) = write_declarations(control, &file).await {
         tracing::error!(problem, "the queues of the configuration cannot be declared");
     }
     file
 }
 
-async fn write_declarations(control: &Arc<Control>, mut records: Vec<Record>) -> Result<(), Problem> {
+/// The declarations of the file, as all members can read them.
+async fn shared_file(
+    control: &Control,
+    file: &BTreeMap<QueueKey, Definition>,
+) -> Result<BTreeMap<QueueKey, Definition>, Problem> {
+    let has_older_members = older_members(control).is_some();
+    // A node of 0.5 may have the same file, and would read in another group.
+    let may_generate = !has_older_members && file.values().filter_map(Definition::connector).any(group::is_unnamed);
+    let cluster = if may_generate { Some(control.queues.cluster_number().await?) } else { None };
+    let (catalog, mut shared) = (control.queues.catalog(), file.clone());
+    for (key, definition) in &mut shared {
+        if has_older_members {
+            *definition = catalog::for_previous_release(definition);
+        }
+        if let Definition::Connector(config) = definition {
+            catalog.name_group(key, config, cluster);
+        }
+    }
+    Ok(shared)
+}
+
+async fn write_declarations(control: &Arc<Control>, file: &BTreeMap<QueueKey, Definition>) -> Result<(), Problem> {
+    let shared = shared_file(control, file).await?;
+    let mut records = control.queues.catalog().differences(&control.local, &control.directory, &shared);
+    records.extend(Vec::from_iter(records.iter().filter_map(|record| relayout::mark_for(&control.queues, record))));
+    if records.is_empty() {
+        return Ok(());
+    }
     replication::stamp(control, &mut records, clock::now())?;
     if control.state().readiness.is_starting() {
         control.queues.catalog().give_way(&control.directory, &mut records);
@@ -299,8 +329,8 @@ fn log_taken_names(catalog: &Catalog, file: &BTreeMap<QueueKey, Definition>) {
 async fn run_rounds(control: Arc<Control>) {
     let (mut file, mut known) = (Arc::default(), None);
     while control.state().readiness.phase() != Phase::Draining {
-        let now =
-            Some((control.queues.catalog().digest, catalog::removed_nodes(&control.local), control.peers.level()));
+        let members = (catalog::removed_nodes(&control.local), older_members(&control).is_some());
+        let now = Some((control.queues.catalog().digest, members));
         let is_reloaded = !Arc::ptr_eq(&file, &lock(&control.queues.file));
         if known != now || is_reloaded {
             (known, file) = (now, declare_file(&control).await);

@@ -184,7 +184,7 @@ impl Readers {
     }
 }
 
-fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dyn Sink>, Fault> {
+fn open(link: &Arc<Link>, epoch: u64, cluster: u64, config: &ConnectorConfig) -> Result<Box<dyn Sink>, Fault> {
     let (mut config, copy) = (config.clone(), link.control.directory.copy_mark());
     if let Some(copy) = copy {
         copy.rename(&mut config);
@@ -194,8 +194,6 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
     let brings_in =
         config.kind == ConnectorKind::Local || link.partition.id.share.index == 0 && !config.incoming.is_empty();
     let inlet = brings_in.then(|| Arc::new(Publisher::new(link.clone(), epoch)) as Arc<dyn Inlet>);
-    let cluster =
-        link.control.queues.placement.get().map_or(0, |placement| keyed_hash(placement.seed, &[b"connectors"]));
     let counter = |of: fn(&ApiMetrics) -> &Cell| {
         let control = link.control.clone();
         Arc::new(move |count| of(control.metrics()).add_shared(count))
@@ -213,8 +211,9 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
 
 async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
     let Some(config) = definition.connector() else { return Ok(()) };
+    let cluster = link.control.queues.cluster_number().await.map_err(|_| Deposed)?;
     let (epoch, note) = bifro_connect::claim(&*link).await?;
-    let (sink, plan) = (open(&link, epoch, config), Plan::new(config, link.partition.id.share));
+    let (sink, plan) = (open(&link, epoch, cluster, config), Plan::new(config, link.partition.id.share));
     match sink.and_then(|sink| Ok((sink, plan.map_err(|error| Fault::Standing(error.to_string()))?))) {
         Ok((mut sink, plan)) => {
             if let Some(copy) = link.control.directory.copy_mark() {

@@ -247,7 +247,6 @@ pub fn show(queues: &Queues, key: &QueueKey, partitions: &[Status], unanswered: 
     ];
     let problem = problem.or_else(|| warnings.iter().find(|(applies, _)| *applies).map(|it| it.1.to_owned()));
     let connector = declared.and_then(|declared| declared.definition.connector());
-    let problem = problem.or_else(|| Some(bifro_connect::doubts(connector?).first()?.to_string()));
     let findings = partitions.iter().filter_map(|status| status.findings.clone()).reduce(Findings::merge);
     let notice = findings.as_ref().and_then(Findings::notice);
     let sample =

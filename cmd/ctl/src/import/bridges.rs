@@ -201,7 +201,11 @@ fn shared_keys(
         line.note(report, "imported as retain = false, which also applies to the messages that come in");
     }
     if let Some(line) = section.enabled("bridge_insecure")? {
-        line.note(report, "the host name is always verified; use a name that is in the far side's certificate");
+        if ca.is_some() {
+            keys.push(("accept_any_host_name", true.into()));
+        } else {
+            line.note(report, "with the public CAs, the host name is verified; use a name that is in the certificate");
+        }
     }
     if let Some(line) = section.enabled("cleansession")? {
         line.note(report, "the session is always persistent, so the far side queues messages for the bridge");

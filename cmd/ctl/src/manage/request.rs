@@ -26,7 +26,7 @@ pub(crate) struct RequestArgs {
     /// payload. Default: `replies/${id}`.
     #[arg(long)]
     reply_topic: Option<String>,
-    /// The field of a JSON reply that has the id, such as `id` or `header.rid`.
+    /// The field of a JSON reply that has the id, such as `id` or `results[0].id`.
     #[arg(long)]
     id_field: Option<String>,
     /// Your own id. Default: a random number.

@@ -9,7 +9,8 @@
 //!  message   NBIRTH  DBIRTH  DDATA  DDATA           NBIRTH  DDATA
 //!  device    ·       ●━━━━━━━━━━━━━╸gap             ·       no birth
 //! ```
-//! A birth has QoS 0, so a lost message may have been one. Therefore a gap in `seq` ends all tables of its edge node.
+//! A birth has QoS 0, so a lost message may have been one. Therefore a gap in `seq` ends all tables of its edge node,
+//! unless the missing messages are only [late](super::reorder).
 
 use super::table::Table;
 use super::{Kind, Payload, Topic};
@@ -53,10 +54,10 @@ pub(super) struct Node {
 }
 
 /// What the next message of an edge node is compared with.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Last {
     #[prost(uint32, optional, tag = "1")]
-    seq: Option<u32>,
+    pub(super) seq: Option<u32>,
     /// The `bdSeq` of its birth.
     #[prost(uint32, optional, tag = "2")]
     session: Option<u32>,
@@ -66,6 +67,9 @@ pub(super) struct Last {
     /// A hash of its client id.
     #[prost(fixed32, optional, tag = "4")]
     sender: Option<u32>,
+    /// The places of the messages that others have overtaken, and that are not scanned yet.
+    #[prost(uint64, repeated, tag = "5")]
+    pub(super) late: Vec<u64>,
 }
 
 /// How a message has come into its stream.
@@ -77,6 +81,8 @@ pub struct Source<'a> {
     pub replay: Option<u64>,
     /// The stream has missed messages before it.
     pub follows_gap: bool,
+    /// The places of the messages that it has overtaken. See [`Births::missing`].
+    pub overtaken: &'a [u64],
 }
 
 /// The births of one stream.
@@ -94,7 +100,7 @@ pub struct Births {
     forgotten_before: u64,
 }
 
-fn key(topic: &Topic<'_>, is_copy: bool) -> String {
+pub(super) fn key(topic: &Topic<'_>, is_copy: bool) -> String {
     [topic.group, "/", topic.node, if is_copy { "/copy" } else { "" }].concat()
 }
 
@@ -117,7 +123,7 @@ impl Node {
         }
     }
 
-    fn has_table(&self) -> bool {
+    pub(super) fn has_table(&self) -> bool {
         self.events.keys().any(|device| self.table(device, u64::MAX).is_ok())
     }
 
@@ -153,7 +159,7 @@ impl Births {
     pub fn scan(
         &mut self,
         place: u64,
-        Source { client_id, replay, follows_gap }: Source<'_>,
+        Source { client_id, replay, follows_gap, overtaken }: Source<'_>,
         message: Option<(&Topic<'_>, Option<&Payload>)>,
         oldest_open: u64,
     ) -> bool {
@@ -165,16 +171,20 @@ impl Births {
         }
         let Some((topic, payload)) = message.filter(|(topic, _)| topic.kind != Kind::Command) else { return true };
         let (key, is_of_node) = (key(topic, replay.is_some()), topic.device.is_empty());
-        let before = self.nodes.get(&key).map_or_default(|node| node.last);
+        let before = self.nodes.get(&key).map_or_default(|node| node.last.clone());
         let (seq, session) = (payload.and_then(|it| it.seq).map(|seq| seq as u8), payload.and_then(Payload::session));
         let mut hash = flate2::Crc::new();
         hash.update(client_id.as_bytes());
         let sender = (!client_id.is_empty()).then(|| hash.sum());
-        let mut last = Last { seq: seq.map(u32::from).or(before.seq), replay, sender, ..before };
-        let follows = seq.zip(before.seq).is_none_or(|(seq, before)| seq == (before as u8).wrapping_add(1));
+        let is_late = before.late.contains(&place);
+        let late = before.late.iter().chain(overtaken).copied().filter(|at| *at > place).collect();
+        let highest = seq.filter(|_| !is_late).map(u32::from).or(before.seq);
+        let mut last = Last { seq: highest, session: before.session, replay, sender, late };
+        let is_next = seq.zip(before.seq).is_none_or(|(seq, before)| seq == (before as u8).wrapping_add(1));
+        let follows = is_next || is_late || !overtaken.is_empty();
         match topic.kind {
             Kind::Birth if is_of_node => {
-                last = Last { seq: seq.map(u32::from), session: session.map(u32::from), ..last }
+                last = Last { seq: seq.map(u32::from), session: session.map(u32::from), late: Vec::new(), ..last }
             }
             // The will of an earlier connection can come late through a bridge.
             Kind::Death if is_of_node => {

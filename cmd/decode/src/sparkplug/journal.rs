@@ -79,7 +79,11 @@ impl Births {
                 let event = node.and_then(|node| node.events.get(device)?.get(place));
                 StoredEvent::of(device, *place, event.unwrap_or(&Err(Doubt::Gap)))
             };
-            StoredNode { last: node.map_or_default(|node| node.last), events: new.iter().map(stored).collect(), key }
+            StoredNode {
+                last: node.map_or_default(|node| node.last.clone()),
+                events: new.iter().map(stored).collect(),
+                key,
+            }
         });
         let entry = Entry { next: self.next, nodes: nodes.collect() };
         (std::mem::replace(&mut self.journaled, self.next) != self.next).then(|| entry.encode_to_vec())
@@ -94,7 +98,7 @@ impl Births {
             {
                 let stored = StoredNode {
                     key: key.clone(),
-                    last: node.last,
+                    last: node.last.clone(),
                     events: vec![StoredEvent::of(device, *place, event)],
                 };
                 // Protobuf merges messages that follow one another.

@@ -7,6 +7,7 @@
 mod births;
 mod journal;
 mod payload;
+mod reorder;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ mod wire;
 
 pub use births::{Births, Doubt, Source, TABLE_BYTES_MAX};
 pub use payload::{METRICS_MAX, Payload, rebirth_request};
+pub use reorder::{Ahead, Missing};
 pub use table::Table;
 
 /// The first level of all topics.
@@ -62,6 +64,11 @@ impl<'a> Topic<'a> {
             _ => return None,
         };
         Some(Self { group, message, kind, node, device })
+    }
+
+    /// Whether it is `NDEATH`.
+    pub fn is_death_of_node(&self) -> bool {
+        self.kind == Kind::Death && self.device.is_empty()
     }
 
     /// The topic on which its edge node takes commands.

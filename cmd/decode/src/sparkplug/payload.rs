@@ -69,7 +69,9 @@ impl<F: FnMut(Metric)> Walk<'_, F> {
         (self.metrics, self.name_bytes) = (self.metrics + 1, self.name_bytes + metric.name.len());
         Error::check_size(self.metrics, METRICS_MAX, "metrics")?;
         Error::check_size(self.name_bytes, PAYLOAD_BYTES_MAX, "bytes of names")?;
-        let (parent, timestamp, is_historical) = (metric.name.clone(), metric.timestamp, metric.is_historical);
+        let Metric { timestamp, is_historical, is_transient, .. } = metric;
+        let parent = metric.name.clone();
+        let failure = metric.properties.clone().filter(|_| metric.template.is_some() && !metric.is_good());
         let template = metric.template.clone().filter(|_| !parent.is_empty());
         (self.visit)(metric);
         let template = template.as_ref().map(wire::decode::<Template>).transpose()?;
@@ -83,6 +85,9 @@ impl<F: FnMut(Metric)> Walk<'_, F> {
             }
             member.timestamp = member.timestamp.or(timestamp);
             member.is_historical |= is_historical;
+            member.is_transient |= is_transient;
+            // The members of a template that has failed get its properties, and with them its quality.
+            member.properties = failure.clone().or(member.properties);
             self.metric(member, depth + 1)?;
         }
         Ok(())
@@ -110,13 +115,25 @@ impl Payload {
         Ok(Self { timestamp: payload.timestamp, seq: payload.seq, metrics })
     }
 
-    /// The one metric in the death of an edge node is `bdSeq`, even if it has only an alias.
+    /// Completes a death. Without metrics, it gets one that has the name of the message, so that it gives a record.
     #[must_use]
     pub fn sent_on(mut self, topic: &Topic<'_>) -> Self {
-        if let ([only], Kind::Death, "") = (&mut self.metrics[..], topic.kind, topic.device)
-            && only.name.is_empty()
-        {
-            (only.name, only.datatype) = ("bdSeq".into(), if only.datatype == 0 { UINT_64 } else { only.datatype });
+        if topic.kind == Kind::Death && self.metrics.is_empty() {
+            let name = Bytes::copy_from_slice(topic.message.as_bytes());
+            self.metrics.push(Metric { name, datatype: BOOLEAN, boolean: Some(true), ..Metric::default() });
+        }
+        if topic.is_death_of_node() {
+            // It is a will, so its times are those of the CONNECT. The time of receipt counts instead
+            // [tck-id-operational-behavior-edge-node-termination-host-action-ndeath-node-offline].
+            self.timestamp = None;
+            self.metrics.iter_mut().for_each(|metric| metric.timestamp = None);
+            // Its one metric is `bdSeq`, even if that has only an alias.
+            if let [only] = &mut self.metrics[..]
+                && only.name.is_empty()
+            {
+                only.name = "bdSeq".into();
+                only.datatype = if only.datatype == 0 { UINT_64 } else { only.datatype };
+            }
         }
         self
     }
@@ -221,6 +238,7 @@ fn write_metric(metric: &Metric, time: Option<u64>, doubt: Option<Doubt>, out: &
     metric.write_value(metric.known_type().ok_or_else(|| unknown("type"))?, out)?;
     write_time(metric.timestamp.or(time), out)?;
     out.member("historical", metric.is_historical);
+    out.member("transient", metric.is_transient);
     if let Some(properties) = &metric.properties {
         out.key("properties");
         write_properties(properties, out)?;

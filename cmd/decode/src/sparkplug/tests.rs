@@ -62,6 +62,7 @@ fn each_type_has_its_value() {
             json!("metric \"m\": its time is not in milliseconds since 1970"),
         ),
         (int(0, 0xffa9), json!("metric \"m\": its type is unknown")),
+        (Metric { text: Some(Bytes::from_static(b"on\0\0")), ..typed(12) }, json!("on")),
         (packed(17, b"\0\xff"), json!("AP8=")),
         (packed(23, b"\xa9\xff\x01\0"), json!([-87, 1])),
         (packed(23, b"\xa9"), unfit("Int16Array")),
@@ -90,7 +91,7 @@ fn members_of_templates_are_metrics() {
     let data = instance(parent, Metric { int: Some(0xffff), properties, ..typed(0) }, false);
     let expected = json!([{
         "name": "pump/m", "type": "Int16", "value": -1, "number": -1, "time_ms": 7, "historical": false,
-        "time": "1970-01-01T00:00:00.007Z", "properties": { "Quality": 192 }
+        "time": "1970-01-01T00:00:00.007Z", "properties": { "Quality": 192 }, "quality": "GOOD", "transient": false
     }]);
     assert_eq!(shown(viewer, "NDATA/n", &payload(Some(1), &[data])), expected);
     let deep = (0..1_000).fold(typed(INT16), |member, _| instance(typed(19), member, false));
@@ -255,4 +256,95 @@ fn an_alias_of_two_metrics_names_neither() {
         (&metrics[0], &metrics[1]["type"]),
         (&json!({ "problem": "alias 0: its name is unknown", "raw": 5 }), &json!("Int32"))
     );
+}
+
+fn properties(key: &str, value: &Property) -> Option<Bytes> {
+    Some(nested(&PropertySet { keys: vec![key.into()], values: vec![nested(value)] }))
+}
+
+#[test]
+fn a_value_that_is_not_good_is_set_apart() {
+    for (code, expected) in [
+        (192, json!(["GOOD", 7, 7, null])),
+        (0, json!(["BAD", null, null, 7])),
+        (500, json!(["STALE", null, null, 7])),
+        (0x8000_0203, json!(["BAD", null, null, 7])),
+    ] {
+        let properties = properties("Quality", &Property { int: Some(code), ..Property::default() });
+        let (name, member) = ("t".into(), Metric { int: Some(7), ..typed(INT16) });
+        let template = Some(nested(&Template { metrics: vec![nested(&member)], is_definition: false }));
+        let metrics =
+            [Metric { properties: properties.clone(), ..member }, Metric { name, properties, template, ..typed(19) }];
+        let found = shown(&mut Viewer::default(), "NDATA/n", &payload(None, &metrics));
+        for metric in [&found[0], &found[1]] {
+            assert_eq!(json!(["quality", "value", "number", "untrusted_value"].map(|key| &metric[key])), expected);
+        }
+    }
+}
+
+#[test]
+fn a_property_without_a_type_is_shown_unless_its_sign_is_unknown() {
+    for (property, expected) in [
+        (Property { int: Some(3), ..Property::default() }, json!({ "p": 3 })),
+        (Property { text: Some("bar".into()), ..Property::default() }, json!({ "p": "bar" })),
+        (Property { int: Some(0xffff_ffff), ..Property::default() }, json!({})),
+    ] {
+        let metric = Metric { properties: properties("p", &property), ..typed(INT16) };
+        assert_eq!(shown(&mut Viewer::default(), "NDATA/n", &payload(None, &[metric]))[0]["properties"], expected);
+    }
+}
+
+#[test]
+fn each_death_gives_a_metric_with_the_time_of_the_death() {
+    let session = [Metric { name: "bdSeq".into(), long: Some(1), timestamp: Some(5), ..typed(8) }];
+    for (topic, metrics, expected) in
+        [("NDEATH/n", &session[..], json!(["bdSeq", 9_000])), ("DDEATH/n/d", &[], json!(["DDEATH", 1_000]))]
+    {
+        let topic = format!("spBv1.0/plant/{topic}");
+        let (topic, death) = (Topic::parse(&topic).unwrap(), Payload::parse(&payload(None, metrics), 100).unwrap());
+        let json = death.sent_on(&topic).to_json(&topic, Some(9_000), None).unwrap();
+        let metric = serde_json::from_str::<Value>(&json).unwrap()["metrics"][0].take();
+        assert_eq!(json!([metric["name"], metric["time_ms"]]), expected);
+    }
+}
+
+/// Scans messages after the births of the edge node and its device `d`. Each has a new reader. Returns what the first
+/// message has found, and whether the aliases of the edge node hold at the end.
+fn reordered(steps: &[(&str, u64)]) -> (Missing, bool) {
+    let all = [("NBIRTH/n", 254), ("DBIRTH/n/d", 255)].iter().chain(steps);
+    let all = Vec::from_iter(all.map(|(topic, seq)| {
+        (format!("spBv1.0/plant/{topic}"), payload(Some(*seq), &[Metric { alias: Some(1), ..typed(INT16) }]))
+    }));
+    let stream = Vec::from_iter((0..).zip(&all).map(|(place, (topic, payload))| Ahead {
+        place,
+        source: Source::default(),
+        topic: Topic::parse(topic).unwrap(),
+        payload,
+    }));
+    let (mut births, mut found) = (Births::default(), Vec::new());
+    for (at, Ahead { place, source, topic, payload }) in stream.iter().enumerate() {
+        let payload = Payload::parse(payload, PAYLOAD_BYTES_MAX).unwrap();
+        let missing = births.missing(*source, (topic, &payload), stream[at + 1..].iter().copied());
+        let overtaken = if let Missing::Late(places) = &missing { &places[..] } else { &[] };
+        births.scan(*place, Source { overtaken, ..*source }, Some((topic, Some(&payload))), 0);
+        births.take_changes();
+        std::mem::take(&mut births).copy().iter().for_each(|entry| births.apply(entry).unwrap());
+        found.push(missing);
+    }
+    (found.swap_remove(2), name_at(&births, u64::MAX, false, "NDATA/n").is_ok())
+}
+
+#[test]
+fn late_messages_keep_the_aliases_unless_their_order_changes_a_birth() {
+    let (data, of_device) = ("NDATA/n", "DDATA/n/d");
+    assert_eq!(reordered(&[(data, 1), (data, 0), (data, 2)]), (Missing::Late(vec![3]), true));
+    let mixed = [(data, 2), (data, 4), ("NDATA/other", 0), (data, 1), (of_device, 0), (data, 3), (data, 5)];
+    assert_eq!(reordered(&mixed), (Missing::Late(vec![5, 6]), true));
+    assert_eq!(reordered(&[("DBIRTH/n/e", 1), (of_device, 0)]), (Missing::Late(vec![3]), true));
+    assert_eq!(reordered(&[("DBIRTH/n/d", 1), (of_device, 0)]), (Missing::Settled, false));
+    assert_eq!(reordered(&[(of_device, 1), ("DBIRTH/n/d", 0)]), (Missing::Settled, false));
+    assert_eq!(reordered(&[(data, 1), ("NBIRTH/n", 0)]).0, Missing::Settled);
+    assert_eq!(reordered(&[(data, 1), (data, 2)]), (Missing::Awaited, false));
+    let whole_turn = Vec::from_iter((1..=256).map(|seq| (data, seq % 256)));
+    assert_eq!(reordered(&whole_turn), (Missing::Settled, false));
 }

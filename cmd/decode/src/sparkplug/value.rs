@@ -30,6 +30,34 @@ const STRING: u32 = 12;
 const DATE_TIME: u32 = 13;
 const DATA_SET: u32 = 16;
 
+/// Whether a value can be trusted (Sparkplug 3.0, "Quality Codes").
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Quality {
+    Good,
+    Stale,
+    Bad,
+}
+
+impl Quality {
+    fn of(code: Scalar<'_>) -> Self {
+        match code {
+            // Sparkplug has only 192. Gateways pass on the codes of OPC, where the following ones are good too.
+            Scalar::Integer(192..=255) => Self::Good,
+            Scalar::Integer(500) => Self::Stale,
+            Scalar::Text(word) if word.eq_ignore_ascii_case(b"good") => Self::Good,
+            _ => Self::Bad,
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Good => "GOOD",
+            Self::Stale => "STALE",
+            Self::Bad => "BAD",
+        }
+    }
+}
+
 /// In the order of their numbers.
 const TYPES: [(&str, Form); 35] = [
     ("Unknown", Form::Other),
@@ -96,7 +124,10 @@ fn write_scalar(datatype: u32, scalar: Scalar<'_>, out: &mut Writer) -> Result<(
         (Form::Float | Form::Double, Scalar::Float(number)) => out.float(number),
         (Form::Float | Form::Double, Scalar::Double(number)) => out.double(number),
         (Form::Boolean, Scalar::Boolean(truth)) => out.value(truth),
-        (Form::Text, Scalar::Text(bytes)) => out.value(str::from_utf8(bytes).map_err(|_| unfit(datatype))?),
+        // A PLC sends the whole buffer of a string, which is filled up with NUL.
+        (Form::Text, Scalar::Text(bytes)) => {
+            out.value(str::from_utf8(bytes).map_err(|_| unfit(datatype))?.trim_end_matches('\0'));
+        }
         _ => return Err(unfit(datatype)),
     }
     Ok(())
@@ -153,40 +184,76 @@ fn write_data_set(bytes: &Bytes, out: &mut Writer) -> Result<(), Error> {
     Ok(())
 }
 
-/// Nested sets are left out.
+/// Nested sets are left out, and so is an integer whose sign is unknown.
 pub(super) fn write_properties(bytes: &Bytes, out: &mut Writer) -> Result<(), Error> {
     let PropertySet { keys, values } = wire::decode(bytes)?;
     out.raw("{");
     for (key, value) in keys.iter().zip(&values) {
         let property: Property = wire::decode(value)?;
-        if let Some(scalar) = property.scalar().filter(|_| !property.is_null) {
+        if let Some((scalar, datatype)) = property.scalar().filter(|_| !property.is_null).zip(property.known_type()) {
             out.key(key);
-            write_scalar(property.datatype, scalar, out)
-                .map_err(|error| Error::malformed(format!("{key}: {error}")))?;
+            write_scalar(datatype, scalar, out).map_err(|error| Error::malformed(format!("{key}: {error}")))?;
         }
     }
     out.raw("}");
     Ok(())
 }
 
-impl Metric {
-    /// Its type, or the one that its value shows. An integer does not show whether it has a sign.
-    pub(super) fn known_type(&self) -> Option<u32> {
-        match self.scalar() {
-            _ if self.datatype != 0 => Some(self.datatype),
-            Some(Scalar::Float(_)) => Some(FLOAT),
-            Some(Scalar::Double(_)) => Some(DOUBLE),
-            Some(Scalar::Boolean(_)) => Some(BOOLEAN),
-            Some(Scalar::Text(_)) => Some(STRING),
-            Some(Scalar::Integer(_)) | None => self.data_set.as_ref().map(|_| DATA_SET),
+impl Scalar<'_> {
+    /// The type that the value shows. An integer does not show whether it has a sign.
+    const fn shown_type(self) -> Option<u32> {
+        match self {
+            Self::Float(_) => Some(FLOAT),
+            Self::Double(_) => Some(DOUBLE),
+            Self::Boolean(_) => Some(BOOLEAN),
+            Self::Text(_) => Some(STRING),
+            Self::Integer(_) => None,
         }
     }
+}
 
-    /// Writes the members `type`, `value` and `number`.
+impl Property {
+    /// Only a birth must name the type [tck-id-payloads-metric-propertyvalue-type-req].
+    fn known_type(&self) -> Option<u32> {
+        let sign_bit = if self.int.is_some() { 1 << 31 } else { 1 << 63 };
+        match self.scalar()? {
+            _ if self.datatype != 0 => Some(self.datatype),
+            Scalar::Integer(raw) if raw < sign_bit => Some(UINT_64),
+            scalar => scalar.shown_type(),
+        }
+    }
+}
+
+impl Metric {
+    /// Its type, or the one that its value shows.
+    pub(super) fn known_type(&self) -> Option<u32> {
+        let shown = || self.scalar().and_then(Scalar::shown_type).or(self.data_set.as_ref().map(|_| DATA_SET));
+        if self.datatype == 0 { shown() } else { Some(self.datatype) }
+    }
+
+    /// A metric without the property `Quality` is good.
+    fn quality(&self) -> Result<Quality, Error> {
+        let PropertySet { keys, values } = self.properties.as_ref().map(wire::decode).transpose()?.unwrap_or_default();
+        let found = keys.iter().zip(&values).find(|(key, _)| key.eq_ignore_ascii_case("quality"));
+        let property: Option<Property> = found.map(|(_, value)| wire::decode(value)).transpose()?;
+        Ok(property.as_ref().filter(|it| !it.is_null).and_then(Property::scalar).map_or(Quality::Good, Quality::of))
+    }
+
+    pub(super) fn is_good(&self) -> bool {
+        self.quality() == Ok(Quality::Good)
+    }
+
+    /// Writes the members `type`, `value`, `number` and `quality`. A value that is not good is in `untrusted_value`
+    /// instead, so that it misleads nobody who does not look at the quality.
     pub(super) fn write_value(&self, datatype: u32, out: &mut Writer) -> Result<(), Error> {
-        let (name, form) = describe(datatype);
+        let ((name, form), quality) = (describe(datatype), self.quality()?);
         out.member("type", name);
-        out.key("value");
+        if quality == Quality::Good {
+            out.key("value");
+        } else {
+            out.member("value", ());
+            out.key("untrusted_value");
+        }
         let (start, scalar) = (out.len(), self.scalar().filter(|_| !self.is_null));
         match (form, scalar, &self.bytes, &self.data_set) {
             (_, Some(scalar), ..) => write_scalar(datatype, scalar, out)?,
@@ -205,11 +272,12 @@ impl Metric {
         }
         let end = out.len();
         out.key("number");
-        match scalar {
+        match scalar.filter(|_| quality == Quality::Good) {
             Some(Scalar::Boolean(truth)) => out.value(u8::from(truth)),
             Some(Scalar::Text(_)) | None => out.raw("null"),
             Some(_) => out.repeat(start, end),
         }
+        out.member("quality", quality.name());
         Ok(())
     }
 }

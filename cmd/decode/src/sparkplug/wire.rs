@@ -73,6 +73,8 @@ with_scalar!(Metric, "10" "11" "12" "13" "14" "15", {
     pub(super) datatype: u32,
     #[prost(bool, tag = "5")]
     pub(super) is_historical: bool,
+    #[prost(bool, tag = "6")]
+    pub(super) is_transient: bool,
     #[prost(bool, tag = "7")]
     pub(super) is_null: bool,
     /// A [`PropertySet`].

@@ -290,6 +290,15 @@ impl InboxTable {
         }
     }
 
+    /// Notes that messages with QoS 0 may have been lost since the last entries, as they can be whenever the table
+    /// was not handed over in a planned transfer. Only readers of Sparkplug need that, because its births have QoS 0.
+    pub fn note_interruption(&mut self, now: Instant) {
+        let has_sparkplug = |slot: &Slot| self.filters(*slot).iter().any(|filter| filter.starts_with("spBv1.0/"));
+        for slot in Vec::from_iter(self.partitions.all.keys().copied().filter(has_sparkplug)) {
+            self.partitions.change(now, slot).expect("it was just listed").journal.set_gap(true);
+        }
+    }
+
     /// The partitions among `places` that take a message, and whether one refuses it. One that has no room drops QoS 0.
     pub(super) fn takers(
         &mut self,

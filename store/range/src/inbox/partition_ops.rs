@@ -96,7 +96,7 @@ impl InboxTable {
     }
 
     /// Sorted.
-    fn filters(&self, slot: Slot) -> Vec<String> {
+    pub(super) fn filters(&self, slot: Slot) -> Vec<String> {
         let subscriptions = self.inboxes.occupant(slot).into_iter().flat_map(|inbox| inbox.subscriptions.iter());
         let mut filters: Vec<_> = subscriptions.map(|(_, subscription)| subscription.full.to_string()).collect();
         bifro_core::sort::ascending(&mut filters);

@@ -125,7 +125,9 @@ impl InboxService {
             host.for_each(id, spans, |key, value| loader.load(key, value, find_tenant))?;
         }
         cx.metrics.ranges_recounted.add(loader.has_recounted().into());
-        self.ranges[cx.layout.local(range)].machine = loader.finish(now, None, &mut self.effects);
+        let mut table = loader.finish(now, None, &mut self.effects);
+        table.note_interruption(now);
+        self.ranges[cx.layout.local(range)].machine = table;
         self.recovered.extend(self.effects.drain(..).map(|effect| (range, effect)));
         Ok(())
     }

@@ -245,8 +245,12 @@ impl Leaderships {
         inbox: &mut InboxService,
         dist: &mut DistService,
     ) {
-        let Some((term, table, effects)) = self.lifecycle.open_next(cx, now) else { return };
+        let Some((term, mut table, effects)) = self.lifecycle.open_next(cx, now) else { return };
         let range = table.range();
+        // In a planned transfer, all shards hold their messages until the heir leads.
+        if !self.holds.ranges().contains(&range) {
+            table.note_interruption(now);
+        }
         let lacked = dist.ranges(cx).expect("leaderships come with ranges").lead(term, &table);
         self.lifecycle.await_routes(cx, range, term, lacked);
         inbox.install(cx, dist, range, table, effects);

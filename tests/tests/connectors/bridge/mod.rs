@@ -1,5 +1,6 @@
 //! The kind `mqtt`, with mosquitto, with this broker, and with a scripted far side.
 
+mod certificates;
 mod far_sides;
 mod mock;
 mod real;

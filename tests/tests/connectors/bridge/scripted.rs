@@ -20,7 +20,7 @@ const OUT: &str = "filters = [\"a/#\"]";
 const IMPATIENT: &str = "qos = 1\ntimeout_s = 1\nversion = \"5\"";
 
 /// Receive Maximum, Maximum QoS, Retain Available, Maximum Packet Size and Server Keep Alive are obeyed, and the window
-/// is full. An expired message is not sent, and another gets the time that it has left.
+/// is full. An expired message is a dead letter, and another gets the time that it has left.
 #[test]
 fn the_limits_of_the_far_side_are_obeyed() {
     let far = Mock::new();
@@ -62,7 +62,7 @@ fn the_limits_of_the_far_side_are_obeyed() {
     }
     assert_eq!((widest, seen), (3, Vec::from_iter((0..12).map(|n| format!("a/n={n}")))));
     until_empty(&node, NAME);
-    assert_dead(&node, &[("a/large", "larger than the 200 bytes")]);
+    assert_dead(&node, &[("a/expired", "has expired"), ("a/large", "larger than the 200 bytes")]);
 }
 
 /// An exchange of QoS 2 goes on where the connection was lost, and starts again if the session was lost.

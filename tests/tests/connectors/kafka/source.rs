@@ -33,6 +33,45 @@ fn assert_kept(node: &Broker, count: u32) {
     assert_eq!(numbers, expected);
 }
 
+/// The consumer group that a connector's declaration names.
+fn group(node: &Broker, name: &str) -> String {
+    let shown = Api::of(node).ok("GET /connector", &json!({ "name": name }));
+    shown["config"]["client_id"].as_str().unwrap_or_default().to_owned()
+}
+
+/// It needs no Kafka, so the readers only fail to connect.
+fn unreachable_source() -> (String, serde_json::Value) {
+    let config = json!({ "name": "api", "kind": "kafka", "url": "kafka://127.0.0.1:1", "incoming": ["t"] });
+    (connector("file", ([127, 0, 0, 1], 1).into(), "incoming = ['t']"), config)
+}
+
+#[test]
+fn each_cluster_has_its_own_groups_and_keeps_them() {
+    let (toml, config) = unreachable_source();
+    let groups = |node: &Broker| {
+        Api::of(node).ok("PUT /connector", &config);
+        until_state(node, "file", "retrying", "cannot connect");
+        [group(node, "api"), group(node, "file")]
+    };
+    let (three, [one, other]) = (nodes::three(&toml, &[]), [(); 2].map(|()| nodes::one(&toml, &[])));
+    let all = [&three[0], &one, &other].map(groups);
+    assert_eq!(std::collections::BTreeSet::from_iter(all.as_flattened()).len(), 6, "{all:?}");
+    assert_eq!([groups(&three[2]), groups(&one.stop().restart())], all[..2]);
+}
+
+#[test]
+fn a_connector_of_the_previous_release_keeps_its_group() {
+    let Some(previous) = bifro_tests::release::released() else { return };
+    let (toml, config) = unreachable_source();
+    let toml = format!("[[listener]]\nprotocol = 'tcp'\nbind = '127.0.0.1:0'\n{toml}");
+    let node = Broker::begin_as(&previous, 1, &toml, &[]).until_ready();
+    Api::of(&node).ok("PUT /connector", &config);
+    let node = node.stop().restart_as(&bifro_tests::process::binaries().join("bifro-uring"));
+    Api::of(&node).ok("PUT /connector", &config);
+    until_state(&node, "file", "retrying", "cannot connect");
+    assert_eq!([group(&node, "api"), group(&node, "file")], ["", ""]);
+}
+
 fn subscriber(node: &Broker, filter: &str) -> Client {
     let mut client = Client::connect(node.tcp(), Version::V5, "subscriber");
     client.subscribe(filter, QoS::ExactlyOnce);
@@ -57,7 +96,7 @@ fn records_become_messages() {
         _ = producer.send(record(b"a", b"aborted")).await?;
         producer.abort().await
     });
-    until("the offset passes the aborted record and its marker", || kafka.committed("bifro.default.orders") == 5);
+    until("the offset passes the aborted record and its marker", || kafka.committed(&group(&node, "orders")) == 5);
     kafka.write([record(b"gone", b"").without_value()]);
 
     let received = client.recv_publishes(2);
@@ -65,7 +104,7 @@ fn records_become_messages() {
     assert_eq!((full.topic, full.payload, full.qos), ("orders/a/b", &b"\0\xff"[..], QoS::AtLeastOnce));
     assert_eq!(
         Vec::from_iter(full.properties.all.user_properties()),
-        [("kafka-id", "orders/0/0"), ("kafka-key", "a/b"), ("unit", "C"), ("bifro-via", "bifro.default.orders")]
+        [("kafka-id", "orders/0/0"), ("kafka-key", "a/b"), ("unit", "C"), ("bifro-via", &group(&node, "orders"))]
     );
     assert_eq!((tombstone.topic, tombstone.payload), ("orders/gone", &b""[..]));
     until_queue(&node, "orders", |queue| queue["dead_letters"] == 2);
@@ -105,14 +144,14 @@ fn a_cluster_reads_once_and_survives_its_reader() {
     kafka.create("once", &[]);
     let mut nodes = nodes::three(&format!("{KEPT}{}", connector("once", kafka.open, "incoming = [\"once\"]")), &[]);
     kafka.write(numbered("once", 0..200));
-    until("all is committed", || kafka.committed("bifro.default.once") == 200);
+    until("all is committed", || kafka.committed(&group(&nodes[0], "once")) == 200);
     assert_kept(&nodes[0], 200);
 
     let queue = until_queue(&nodes[0], "once", |queue| queue["partitions"][0]["reader"].is_string());
     let reader = nodes.iter().position(|node| queue["partitions"][0]["reader"] == cluster::id(node)).unwrap();
     let (_crashed, killed_at) = (nodes.remove(reader).crash(), Instant::now());
     kafka.write(numbered("once", 200..400));
-    until("the rest is committed", || kafka.committed("bifro.default.once") == 400);
+    until("the rest is committed", || kafka.committed(&group(&nodes[0], "once")) == 400);
     assert!(killed_at.elapsed() < 2 * PATIENCE, "{:?}", killed_at.elapsed());
     assert_kept(&nodes[0], 400);
 }
@@ -123,16 +162,20 @@ fn a_source_waits_for_its_topic_and_permissions() {
     let Some(kafka) = Kafka::shared() else { return };
     let (topic, group) = (AclResourceType::Topic, AclResourceType::Group);
     kafka.allow(topic, "guarded", AclOperation::Describe);
-    kafka.allow(group, "bifro.default.guarded", AclOperation::Describe);
-    let source = connector("guarded", kafka.login, &format!("incoming = [\"guarded\"]\n{}", login("scram-sha-256")));
+    kafka.allow(group, "guarded", AclOperation::Describe);
+    let source = connector(
+        "guarded",
+        kafka.login,
+        &format!("incoming = [\"guarded\"]\nclient_id = 'guarded'\n{}", login("scram-sha-256")),
+    );
     let node = nodes::one(&format!("{KEPT}{source}"), &[]);
     until_state(&node, "guarded", "held", "does not exist");
     kafka.create("guarded", &[]);
     kafka.write(numbered("guarded", 0..20));
     until_state(&node, "guarded", "held", "allow Read");
     kafka.allow(topic, "guarded", AclOperation::Read);
-    until_state(&node, "guarded", "held", "group bifro.default.guarded: permission denied");
-    kafka.allow(group, "bifro.default.guarded", AclOperation::Read);
+    until_state(&node, "guarded", "held", "group guarded: permission denied");
+    kafka.allow(group, "guarded", AclOperation::Read);
     until_state(&node, "guarded", "running", "");
     assert_kept(&node, 20);
 
@@ -159,7 +202,7 @@ fn a_topic_that_is_written_and_read_does_not_loop() {
     ];
     let node = nodes::one(&format!("{KEPT}{}", toml.concat()), &[]);
     publish(&node, [("a", "0"), ("b", "1")]);
-    until("the echo is committed", || kafka.committed("bifro.default.echo") == 1);
+    until("the echo is committed", || kafka.committed(&group(&node, "echo")) == 1);
     until_queue(&node, "back", |queue| queue["dead_letters"] == 1);
     assert!(dead_letters(&node, "back")[0]["reason"].as_str().unwrap().contains("loop"));
     assert_kept(&node, 2);
@@ -212,10 +255,11 @@ fn records_that_kafka_has_deleted_unread_are_counted() {
     kafka.write([9, 9, 9, 9, 0].map(|number| Record::new("brief", number.to_string()).partition(0)));
     kafka.with(async |kafka| {
         let (admin, at) = (kafka.admin(), |offset| [(TopicPartition::new("brief", 0), offset)]);
-        admin.alter_consumer_group_offsets("bifro.default.brief", at(1), Default::default()).await?;
+        admin.alter_consumer_group_offsets("brief", at(1), Default::default()).await?;
         admin.delete_records(at(4), Default::default()).await
     });
-    let node = nodes::one(&connector("brief", kafka.open, &format!("incoming = ['brief']\n{KEPT}")), &[]);
+    let node =
+        nodes::one(&connector("brief", kafka.open, &format!("incoming = ['brief']\nclient_id = 'brief'\n{KEPT}")), &[]);
     assert_kept(&node, 1);
     node.wait_for_metric("bifro_api_records_missed_total", |missed| missed == 3.0);
 }

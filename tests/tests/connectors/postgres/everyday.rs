@@ -44,7 +44,7 @@ fn the_last_value_of_each_device() {
 fn a_missing_field_can_keep_its_old_value() {
     let Some(server) = Server::new() else { return };
     server.sql("CREATE TABLE latest (device text PRIMARY KEY, a int, b int)");
-    let keys = "table = 'latest'\nupsert = ['device']\nkeep_old_values = true\n\
+    let keys = "table = 'latest'\nupsert = ['device']\nkeep_old_values = true\npartition_by = 'topic.2'\n\
                 columns = { device = '${topic.2}', a = '${json.a?}', b = '${json.b?}' }";
     let node = nodes::one(&super::connector(&server.url("admin"), keys), &[]);
     publish(&node, [("t/x", r#"{"a":1}"#), ("t/x", r#"{"b":2}"#), ("t/x", r#"{"a":3}"#), ("t/y", r#"{"b":4}"#)]);

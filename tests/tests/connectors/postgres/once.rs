@@ -211,6 +211,7 @@ fn each_record_of_an_upsert_takes_effect_once() {
     );
     let keys = r#"table = 'latest'
         upsert = ['source']
+        partitions = 1
         each = 'json'
         columns = { source = '${item.0}', "it's\\" = '${item.1}' }"#;
     let toml = connector(&server.url("admin"), keys);

@@ -1,7 +1,7 @@
-//! Checks a server's certificate as libpq does.
+//! Checks a target's certificate as OpenSSL's clients do, such as libpq and mosquitto.
 //!
-//! The commands in PostgreSQL's manual make certificates that the web's rules refuse: they have version 1, or are their
-//! own CA, and they name the host only as their common name. All other certificates are left to rustls.
+//! The commands in their manuals make certificates that the web's rules refuse: they have version 1, or are a CA, and
+//! they name the host only as their common name. All other certificates are left to rustls.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -10,17 +10,17 @@ use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorit
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use webpki::RawPublicKeyEntity;
-use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
 
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub(crate) struct Verifier {
     /// The certificates of `ca_file`. Without them, any certificate is accepted.
-    pub(super) trusted: Option<Vec<CertificateDer<'static>>>,
-    pub(super) verifies_name: bool,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    pub(crate) trusted: Option<Vec<CertificateDer<'static>>>,
+    pub(crate) verifies_name: bool,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
+pub(crate) fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
     Ok(X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?.1)
 }
 
@@ -37,6 +37,29 @@ fn has_signed(
 /// Only rustls applies name constraints, and not to common names. So a CA that has some gets no exception.
 fn is_unconstrained(authority: &X509Certificate<'_>) -> bool {
     matches!(authority.name_constraints(), Ok(None))
+}
+
+/// Whether a certificate names the host in a way that rustls does not accept. The common name counts only if no
+/// alternative name could name such a host.
+fn has_old_style_name(certificate: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
+    let Ok(extension) = certificate.subject_alternative_name() else { return false };
+    let (is_address, host) = (matches!(host, ServerName::IpAddress(_)), host.to_str());
+    let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| !is_address && parent.contains('.'));
+    let is_host = |name: &str| match name.strip_prefix("*.") {
+        Some(domain) => parent.is_some_and(|parent| parent.eq_ignore_ascii_case(domain)),
+        None => name.eq_ignore_ascii_case(&host),
+    };
+    let mut has_alternative = false;
+    for name in extension.iter().flat_map(|it| &it.value.general_names) {
+        match name {
+            GeneralName::DNSName(name) if is_address && is_host(name) => return true,
+            GeneralName::DNSName(_) => has_alternative = true,
+            GeneralName::IPAddress(_) => has_alternative |= is_address,
+            _ => {}
+        }
+    }
+    let common_name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+    !has_alternative && common_name.is_some_and(is_host)
 }
 
 impl Verifier {
@@ -59,7 +82,8 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
         let (certificate, is_trusted) = (parse(der)?, trusted.iter().any(|it| it[..] == der[..]));
-        if is_trusted || certificate.version() == X509Version::V1 {
+        let is_authority = certificate.is_ca() && is_unconstrained(&certificate);
+        if is_trusted || is_authority || certificate.version() == X509Version::V1 {
             let is_issued = trusted.iter().flat_map(parse).any(|authority| self.has_issued(&authority, &certificate));
             let (validity, now) = (certificate.validity(), now.as_secs().cast_signed());
             (is_trusted || is_issued).ok_or(CertificateError::UnknownIssuer)?;
@@ -74,13 +98,9 @@ impl ServerCertVerifier for Verifier {
             return Ok(ServerCertVerified::assertion());
         }
         let mut authorities = intermediates.iter().chain(trusted).map(parse);
-        if matches!(certificate.subject_alternative_name(), Ok(None))
-            && authorities.all(|authority| authority.as_ref().is_ok_and(is_unconstrained))
-        {
-            let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-            let is_host = name.is_some_and(|name| name.eq_ignore_ascii_case(&host.to_str()));
-            is_host.ok_or(CertificateError::NotValidForName)?;
-        } else {
+        if !has_old_style_name(&certificate, host) || !authorities.all(|it| it.as_ref().is_ok_and(is_unconstrained)) {
+            // rustls looks only at alternative names, and cannot read version 1, which has none.
+            matches!(certificate.subject_alternative_name(), Ok(Some(_))).ok_or(CertificateError::NotValidForName)?;
             verify_server_name(&ParsedCertificate::try_from(der)?, host)?;
         }
         Ok(ServerCertVerified::assertion())

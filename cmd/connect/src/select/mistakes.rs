@@ -1,7 +1,6 @@
-//! Finds what a declaration allows, but what cannot do what its author means.
+//! Finds what the syntax of a declaration allows, but what cannot do what its author means.
 //!
-//! The API refuses such a declaration if it is new. One that was stored, or is in a file, keeps its meaning and gets a
-//! warning, because it may be intended, and must not stop a node after an upgrade.
+//! The API and the file refuse such a declaration. If an earlier release has stored one, its connector is held.
 
 use super::{Array, Selection};
 use crate::ConfigError;
@@ -10,13 +9,29 @@ use crate::template::{self, Field};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind, PayloadFormat};
 
 const OF_MESSAGE: [&str; 8] = ["group", "node", "device", "message", "time", "time_ms", "seq", "metrics"];
-const OF_METRIC: [&str; 8] = ["name", "type", "value", "number", "time", "time_ms", "historical", "properties"];
+const OF_METRIC: [&str; 11] = [
+    "name",
+    "type",
+    "value",
+    "number",
+    "quality",
+    "untrusted_value",
+    "time",
+    "time_ms",
+    "historical",
+    "transient",
+    "properties",
+];
 
-/// What to write instead, by key.
-pub fn doubts(config: &ConnectorConfig) -> Vec<ConfigError> {
-    let Ok(Selection { each, when }) = Selection::new(config) else { return Vec::new() };
+/// What to write instead, by key. It needs no secrets and no files, so it can judge a declaration as the API shows it.
+pub fn mistakes(config: &ConnectorConfig) -> Vec<ConfigError> {
+    let Selection { each, when, .. } = match Selection::new(config) {
+        Ok(selection) => selection,
+        Err(error) => return vec![error],
+    };
     let mut found = Vec::new();
-    let mut add = |key: &str, doubt: Option<String>| found.extend(doubt.map(|doubt| ConfigError::new(key, doubt)));
+    let mut add =
+        |key: &str, mistake: Option<String>| found.extend(mistake.map(|mistake| ConfigError::new(key, mistake)));
     for (key, template) in template::all(config) {
         add(
             &key,
@@ -26,14 +41,15 @@ pub fn doubts(config: &ConnectorConfig) -> Vec<ConfigError> {
         add(&key, foreign.map(|it| format!("{it} would be sent as it is: write a placeholder such as ${{json.a}}, ${{topic.2}} or ${{client_id}}")));
     }
     if let Some((_, Array::At(path))) = &each {
-        add("each", path.iter().find_map(Step::doubt));
+        add("each", path.iter().find_map(Step::mistake));
     }
     if let Some(when) = &when {
         let unknown = when.fields().find_map(|(name, field)| Some(format!("{name}: {}", of_field(config, field)?)));
-        add("when", unknown.or_else(|| when.doubt(|field| may_be_missing(config, field))));
+        add("when", unknown.or_else(|| when.surprise(|field| may_be_missing(config, field))));
     }
-    found.extend(template::precision_doubt(&config.url).filter(|_| config.format.as_deref() == Some("influx")));
+    found.extend(template::precision_mistake(&config.url).filter(|_| config.format.as_deref() == Some("influx")));
     found.extend(idle_keys(config));
+    found.extend(crate::order::check(config).err());
     found
 }
 
@@ -80,10 +96,10 @@ fn idle_keys(it: &ConnectorConfig) -> impl Iterator<Item = ConfigError> {
 }
 
 fn of_field(config: &ConnectorConfig, field: &Field) -> Option<String> {
-    field.steps().iter().find_map(Step::doubt).or_else(|| {
+    field.steps().iter().find_map(Step::mistake).or_else(|| {
         let (known, root) = match field {
-            Field::Json(_) if config.is_sparkplug() => (OF_MESSAGE, "json"),
-            Field::Item(_) if config.is_sparkplug() => (OF_METRIC, "item"),
+            Field::Json(_) if config.is_sparkplug() => (&OF_MESSAGE[..], "json"),
+            Field::Item(_) if config.is_sparkplug() => (&OF_METRIC[..], "item"),
             _ => return None,
         };
         let key = field.steps().first()?.key.split('[').next()?;
@@ -95,7 +111,7 @@ fn may_be_missing(config: &ConnectorConfig, field: &Field) -> bool {
     let levels = |filter: &String| filter.split('/').filter(|level| *level != "#").count();
     match (field, field.steps()) {
         (Field::Level(level), _) => config.filters.iter().any(|filter| levels(filter) < level.unsigned_abs()),
-        (Field::Json(_) | Field::Item(_), [_]) if config.is_sparkplug() => false,
+        (Field::Json(_) | Field::Item(_), [step]) if config.is_sparkplug() => &*step.key == "untrusted_value",
         (Field::Item(_), [step]) if config.each.as_deref() == Some("senml") => !["n", "t"].contains(&&*step.key),
         // A field that a device leaves out usually has its default.
         (Field::Json(_) | Field::Item(_), _) if config.decode == Some(PayloadFormat::Protobuf) => false,
