@@ -9,6 +9,7 @@
 #
 #   CARGO_TARGET_DIR      where it builds (default: target). Keep it between runs: dependencies seldom change.
 #   BIFRO_FUZZ_SECONDS    how long each fuzzer runs (default: 60)
+#   BIFRO_RELEASED        the broker of the previous release (default: scripts/released.sh builds it once)
 #   BIFRO_SOAK_MINUTES    how long brokers are restarted under load
 #
 # Every step runs even if an earlier one failed. The exit code says whether all passed. The summary names each
@@ -196,6 +197,20 @@ run_tests() {
     cargo test --workspace --locked --no-fail-fast "$@"
 }
 
+# README's test command, with the upgrade tests. They skip if the checkout has no history.
+all_tests() {
+    local program outcome=0
+    if [ -z "${BIFRO_RELEASED:-}" ]; then
+        program=$(scripts/released.sh) || outcome=$?
+        case $outcome in
+            0) export BIFRO_RELEASED=$program ;;
+            2) ;;
+            *) return 1 ;;
+        esac
+    fi
+    run_tests
+}
+
 # Conformance and durability once more, with io_uring refused by a seccomp filter.
 epoll() {
     local host
@@ -273,7 +288,7 @@ kubernetes() {
 run_step() {
     case $1 in
         build) step build build ;;
-        test) step test run_tests ;;
+        test) step test all_tests ;;
         epoll) step epoll epoll ;;
         release) step release cargo build --quiet --release --locked --bin bifro-uring ;;
         format) step format cargo fmt --all --check ;;

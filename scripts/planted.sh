@@ -1,18 +1,14 @@
 #!/usr/bin/env bash
 # Shows that the storage torture and the soak find a planted mistake: a message that goes ahead of the disk is
 # acknowledged, although it is neither written nor consumed. Each of them must fail, and report a lost message.
-# The torture must also notice a start that ignores the applied index in a table. Both must notice a migration that
-# trusts the summaries of queues which the previous release has changed, and a conversion that loses the bodies of
-# retained messages.
+# The torture must also notice a start that ignores the applied index in a table, and a conversion that
+# loses the bodies of retained messages.
 #
 # It builds the test programs with the feature `mutations`. Do not run other tests meanwhile.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo build --quiet --locked --workspace --bins --features bifro-sim/mutations
 export BIFRO_BINARIES=${CARGO_TARGET_DIR:-target}/debug BIFRO_PLANTED=AnswerUnwritten
-
-# What outdated summaries cause: messages are lost, or the node takes its records for damaged.
-readonly STALE='is lost|: lost, |which is not message|cannot be read'
 
 # finds PATTERN COMMAND...: the command must fail, and print a line that matches.
 finds() {
@@ -27,9 +23,6 @@ finds() {
 # This seed goes through the services.
 finds 'is lost|which is not message' "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 3
 BIFRO_PLANTED=IgnoreStateOfTable finds 'is there' "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 1 --aim journal
-BIFRO_PLANTED=TrustOldSummaries finds "$STALE" "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 3
-BIFRO_PLANTED=TrustOldSummaries finds "$STALE" scripts/soak.sh --minutes 5 --releases
 BIFRO_PLANTED=ConvertWithoutBody finds 'message is missing' "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 3
-BIFRO_PLANTED=ConvertWithoutBody finds 'message is missing' scripts/soak.sh --minutes 2 --releases
 finds ': lost, ' scripts/soak.sh --minutes 5
 finds ': lost, ' scripts/soak.sh --minutes 10 --cluster

@@ -21,6 +21,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
+          # The upgrade tests build the previous release.
           fetch-depth: 0
       - uses: ./.github/actions/tools
       - uses: actions/cache@v6
@@ -31,17 +32,6 @@ jobs:
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
       - name: Install cargo-deny
         run: cargo install --locked cargo-deny
-      - name: Build earlier releases, for the upgrade tests
-        run: |
-          for release in BIFRO_RELEASED=b947960 BIFRO_RELEASED_0_3=5778573 BIFRO_RELEASED_0_2=4cb2353; do
-            commit=${release#*=}
-            released=~/.cache/bifro-uring/released/$commit
-            if [ ! -x "$released/bin/bifro-uring" ]; then
-              git worktree add "$RUNNER_TEMP/$commit" "$commit"
-              cargo install --locked --path "$RUNNER_TEMP/$commit" --root "$released" --bin bifro-uring
-            fi
-            echo "${release%=*}=$released/bin/bifro-uring" >>"$GITHUB_ENV"
-          done
       # The tests of power loss and of network cuts need root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
 

@@ -12,7 +12,6 @@ use crate::hello::Standing;
 use crate::identity::{Identity, Known};
 use crate::links::Links;
 use crate::probing::Arrival;
-use crate::releases::OldReleases;
 use crate::repeats::Repeats;
 use crate::seeds::look_up;
 use crate::shard_ports::ShardPorts;
@@ -73,7 +72,7 @@ pub struct Settings {
     pub place: String,
     /// The node's feature level at its start.
     pub level: FeatureLevel,
-    /// The nodes that have founded the cluster.
+    /// The founders, if this process has founded the cluster. Such a cluster has no upgrade to finish.
     pub founders: Vec<NodeId>,
     /// Returns the node's load, given whether it is draining. Called on the underlay's thread.
     pub load: Box<dyn Fn(bool) -> Load + Send>,
@@ -263,7 +262,6 @@ pub(crate) struct Agent {
     fatal: Arc<dyn Fn(&str) + Send + Sync>,
     /// Rate-limits warnings about duplicate identities and addresses, per node.
     repeats: Repeats<NodeId>,
-    old_releases: OldReleases,
 }
 
 impl Agent {
@@ -325,7 +323,6 @@ impl Agent {
             watcher: settings.watcher,
             fatal: settings.fatal,
             repeats: Repeats::default(),
-            old_releases: OldReleases::default(),
         };
         (agent, Inputs { messages, asked, persisted, answered, leave_requested }, handle, leave)
     }
@@ -398,11 +395,7 @@ impl Agent {
     fn handle_arrival(&mut self, arrival: Arrival) {
         let now = self.clock.now();
         match arrival {
-            Arrival::Membership(message) => {
-                if let Some(message) = self.old_releases.filter(self.swim.me().id, message) {
-                    self.swim.handle_message(message, now);
-                }
-            }
+            Arrival::Membership(message) => self.swim.handle_message(message, now),
             Arrival::Health(message) => self.monitor.handle_message(now, message),
             Arrival::FullNetwork(nonce) => self.monitor.handle_full_network(now, nonce),
             Arrival::Answer(echo) => self.monitor.handle_answer(now, echo.nonce, echo.shard, echo.sent_at),

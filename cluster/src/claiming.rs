@@ -1,11 +1,10 @@
 //! Drives [`bifro_swim::Claim`]: before the node joins, queries peers about it, each over a separate connection.
-//! Their answers also show whether a member is too old for this release.
+//! The handshakes also show whether a peer is too old for this release.
 
 use crate::error::ClaimError;
 use crate::frame::{self, Kind};
 use crate::hello::{Hello, Relation, Standing};
-use crate::links::{BULK_BYTES, Links};
-use crate::releases::find_old_member;
+use crate::links::{BULK_BYTES, Links, NoLink};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_swim::{Body, Claim, Message, Peer, Report, Response, Rumour, Verdict, wire};
 use bifro_transport::clock::Clock;
@@ -36,6 +35,8 @@ pub(crate) struct Claimant {
     pub(crate) peers: Vec<Peer>,
     /// The longest time that members need to declare a process dead.
     pub(crate) detection: Duration,
+    /// See [`Founding::has_older_format`](crate::Founding::has_older_format).
+    pub(crate) has_older_format: bool,
 }
 
 impl Claimant {
@@ -67,7 +68,13 @@ impl Claimant {
             }
             let due = claim.next_timeout().map_or(IDLE_SLEEP, |due| due.since(clock.now()));
             tokio::select! {
-                Some((address, response)) = responses.recv() => claim.handle_response(address, response?, clock.now()),
+                Some((address, response)) = responses.recv() => {
+                    let response = match response {
+                        Err(refusal) if self.has_older_format => return Err(refusal),
+                        response => response.unwrap_or(Response::Unreachable),
+                    };
+                    claim.handle_response(address, response, clock.now());
+                }
                 () = sleep(due) => {}
             }
         }
@@ -115,22 +122,20 @@ async fn ask(
     question: &Message,
 ) -> Result<Response, ClaimError> {
     let ours = Hello { standing: Standing::Of(cluster), address: question.address };
-    let Ok(Ok((connection, theirs))) = timeout(TIMEOUT, links.connect(address, ours)).await else {
-        return Ok(Response::Unreachable);
+    let (connection, theirs) = match timeout(TIMEOUT, links.connect(address, ours)).await {
+        Ok(Ok(connected)) => connected,
+        Ok(Err(NoLink::OtherVersion)) => return Err(ClaimError::OldPeer { address }),
+        Ok(Err(_)) | Err(_) => return Ok(Response::Unreachable),
     };
     let response = match ours.standing.relation(theirs.standing) {
         Relation::Members => timeout(TIMEOUT, exchange(&connection, id, question)).await.ok().flatten(),
-        Relation::Question | Relation::Foreign(..) => Some(Ok(Response::NotMember)),
+        Relation::Question | Relation::Foreign(..) => Some(Response::NotMember),
     };
     connection.close(0_u32.into(), b"answered");
-    response.unwrap_or(Ok(Response::Unreachable))
+    Ok(response.unwrap_or(Response::Unreachable))
 }
 
-async fn exchange(
-    connection: &quinn::Connection,
-    id: NodeId,
-    question: &Message,
-) -> Option<Result<Response, ClaimError>> {
+async fn exchange(connection: &quinn::Connection, id: NodeId, question: &Message) -> Option<Response> {
     let mut stream = connection.open_uni().await.ok()?;
     stream.write_all(&frame::wrap(Kind::Membership, &wire::encode(question))).await.ok()?;
     stream.finish().ok()?;
@@ -140,11 +145,8 @@ async fn exchange(
             stream = connection.accept_uni() => stream.ok()?.read_to_end(BULK_BYTES).await.ok()?,
         };
         let message = frame::unwrap(Kind::Membership, &frame).and_then(wire::decode)?;
-        if let Some(refusal) = find_old_member(&message, id) {
-            return Some(Err(refusal));
-        }
         if let Some(response) = read(message, id) {
-            return Some(Ok(response));
+            return Some(response);
         }
     }
 }

@@ -58,13 +58,14 @@ impl LocalNode {
     /// The identity claim to run, if the node has been a member before.
     fn claimant(&self, founding: &Founding) -> Option<Claimant> {
         let cluster = founding.ledger.decided.as_ref()?.cluster;
-        let (start, peers, detection) = (founding.start, founding.peers.clone(), founding.detection);
-        Some(Claimant { start, peers, detection, ..self.newcomer(cluster) })
+        let Founding { start, detection, has_older_format, .. } = *founding;
+        Some(Claimant { start, peers: founding.peers.clone(), detection, has_older_format, ..self.newcomer(cluster) })
     }
 
     fn newcomer(&self, cluster: ClusterId) -> Claimant {
         let (seeds, peers) = (self.seeds.clone(), Vec::new());
-        Claimant { id: self.id, nonce: self.nonce, cluster, start: 1, seeds, peers, detection: Duration::ZERO }
+        let (id, nonce) = (self.id, self.nonce);
+        Claimant { id, nonce, cluster, start: 1, seeds, peers, detection: Duration::ZERO, has_older_format: false }
     }
 }
 
@@ -150,7 +151,7 @@ impl Entrance {
     }
 
     /// Waits for confirmation that no other process has this node's identity, that its data directory is not stale,
-    /// and that no member is too old.
+    /// and that no peer is too old.
     ///
     /// # Errors
     /// The node must not join.

@@ -61,20 +61,15 @@ pub enum ClaimError {
         /// The start count that peers have seen.
         known: u32,
     },
-    /// A member has a release that cannot share a cluster with this one.
+    /// A peer has a release that cannot share a cluster with this one.
     #[error(
-        "{node} at {address} {} release 0.3 or earlier, which cannot share a cluster with 0.5. This node has not \
-         joined, and its data is unchanged. Upgrade all nodes to 0.4 first, or stop all nodes and then start them \
-         with 0.5. If that node is gone for good, run `bifroctl node remove {node}`",
-        if *is_running { "runs" } else { "is down, and last ran" }
+        "the node at {address} runs release 0.4 or earlier, which cannot share a cluster with 0.6. This node has not \
+         joined, and its data is unchanged. Upgrade all nodes to 0.5 first, or stop all nodes and then start them \
+         with 0.6"
     )]
-    OldMember {
-        /// The member.
-        node: NodeId,
+    OldPeer {
         /// Its address.
         address: SocketAddr,
-        /// Otherwise it may come back.
-        is_running: bool,
     },
     /// An operator has declared the node lost.
     #[error("{}", EXPELLED)]

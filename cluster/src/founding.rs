@@ -41,6 +41,9 @@ pub struct Founding {
     pub is_newcomer: bool,
     /// See [`Config::waits_for_all`].
     pub waits_for_all: bool,
+    /// The start will raise the format of the data directory. So the node refuses to start beside a peer that is too
+    /// old for it, while it can still go back to that peer's release.
+    pub has_older_format: bool,
     /// The number of this start.
     pub start: u32,
     /// The stored peers.

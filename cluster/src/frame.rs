@@ -5,7 +5,7 @@ const MAGIC: [u8; 2] = *b"bf";
 /// The version of the frames.
 const VERSION: u8 = 5;
 /// The ALPN names of this release and of the previous one.
-pub(crate) const PROTOCOLS: [&[u8]; 2] = [b"bifro-cluster/6", b"bifro-cluster/5"];
+pub(crate) const PROTOCOLS: [&[u8]; 2] = [b"bifro-cluster/7", b"bifro-cluster/6"];
 /// Bytes of a header.
 pub(crate) const HEADER_BYTES: usize = 8;
 
@@ -27,7 +27,7 @@ pub(crate) enum Kind {
     CallAnswer = 6,
     /// A [`bifro_health::Message`].
     Health = 7,
-    /// The nonce of a process whose traffic fills its network. Release 0.4 does not know it.
+    /// The nonce of a process whose traffic fills its network.
     FullNetwork = 8,
 }
 

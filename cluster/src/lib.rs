@@ -32,7 +32,6 @@ mod probing;
 #[cfg(test)]
 #[path = "../../tests/fixtures/recorded.rs"]
 mod recorded;
-mod releases;
 mod repeats;
 mod seeds;
 mod shard_ports;

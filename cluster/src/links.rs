@@ -62,8 +62,10 @@ struct Outgoing {
 
 /// Why there is no connection to a node.
 pub(crate) enum NoLink {
-    /// One end rejects the other's certificate or version. Retrying does not help.
+    /// One end rejects the other's certificate. Retrying does not help.
     Refused(String),
+    /// The two ends have no version in common.
+    OtherVersion,
     /// The peer is not a member of this cluster, so any older connection to its address is stale.
     NoMember(&'static str),
     /// Anything else.
@@ -75,10 +77,14 @@ impl NoLink {
         match self {
             Self::Refused(problem) | Self::Other(problem) => problem,
             Self::NoMember(problem) => problem.to_owned(),
+            Self::OtherVersion => tls::OTHER_VERSION.to_owned(),
         }
     }
 
     fn lost(error: &ConnectionError) -> Self {
+        if tls::is_other_version(error) {
+            return Self::OtherVersion;
+        }
         tls::refusal(error).map_or_else(|| Self::Other(error.to_string()), Self::Refused)
     }
 }
@@ -301,7 +307,7 @@ impl Links {
             Err(problem) => {
                 self.0.metrics.connects_failed.add(1);
                 let is_replaced = matches!(problem, NoLink::NoMember(_));
-                let is_refused = matches!(problem, NoLink::Refused(_));
+                let is_refused = matches!(problem, NoLink::Refused(_) | NoLink::OtherVersion);
                 let problem = problem.into_text();
                 let to_log = is_refused.then(|| self.0.refusals.count((address.ip(), problem.clone()))).flatten();
                 if let Some(times) = to_log {

@@ -111,7 +111,7 @@ pub enum Lane {
     /// The ordinary lane: what clients wait for.
     Control,
     /// Takes the bandwidth that the others leave, which can be little. It has one queue for all its senders, so each
-    /// must wait for confirmations of its own before it sends more. Towards release 0.4, it is the ordinary lane.
+    /// must wait for confirmations of its own before it sends more.
     Bulk,
     /// Goes first, and is never held: small messages that a timer waits for.
     Urgent,

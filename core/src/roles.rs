@@ -23,7 +23,7 @@ impl Roles {
     /// All roles.
     pub const ALL: Self = Self(0b1_1111);
 
-    /// No roles, but the marks that releases 0.3 and 0.4 have added. Nodes of 0.4 read both.
+    /// No roles, but the marks that releases 0.3 and 0.4 have added. A node of 0.5 refuses a peer without them.
     const SINCE_0_4: Self = Self(1 << 7 | 1 << 5);
 
     /// Another mark: the node has no disk, so its id ends with its process.
@@ -89,11 +89,6 @@ impl Duties {
         Self { roles: roles.with(Roles::SINCE_0_4), is_draining }
     }
 
-    /// Whether the node's release can be in one cluster with this one.
-    pub const fn is_supported(self) -> bool {
-        self.roles.has(Roles::SINCE_0_4)
-    }
-
     /// Whether the node accepts new work for `role`.
     pub const fn takes_on(self, role: Roles) -> bool {
         self.roles.has(role) && !self.is_draining
@@ -116,9 +111,7 @@ mod tests {
 
     #[test]
     fn the_mark_of_this_release_is_no_role() {
-        let (earlier, this) = (Duties { roles: Roles::ALL, is_draining: false }, Duties::default());
-        assert!(this.is_supported() && !earlier.is_supported());
-        assert!(this.roles.names().eq(earlier.roles.names()));
+        assert!(Duties::default().roles.names().eq(Roles::ALL.names()));
     }
 
     #[test]

@@ -12,8 +12,6 @@ use alloc::collections::BTreeMap;
 pub struct LinkVersion(pub u8);
 
 impl LinkVersion {
-    /// Release 0.4.
-    pub const V0_4: Self = Self(15);
     /// Release 0.5.
     pub const V0_5: Self = Self(16);
     /// Release 0.6.
@@ -22,7 +20,7 @@ impl LinkVersion {
     /// The version between two nodes of this release.
     pub const NEWEST: Self = Self::V0_6;
     /// The versions that a link may negotiate, newest first.
-    pub const SPOKEN: &[Self] = &[Self::V0_6, Self::V0_5, Self::V0_4];
+    pub const SPOKEN: &[Self] = &[Self::V0_6, Self::V0_5];
 }
 
 /// What a member can do. A higher level includes all lower ones.
@@ -30,13 +28,13 @@ impl LinkVersion {
 pub struct FeatureLevel(pub u8);
 
 impl FeatureLevel {
-    /// It runs 0.4, which announces no level.
-    pub const V0_4: Self = Self(4);
-    /// It runs 0.5, and may go back.
+    /// Its level is not known yet, or it last ran a release that announces none.
+    pub const UNKNOWN: Self = Self(4);
+    /// It runs 0.5, with an older data format than 3.
     pub const V0_5: Self = Self(5);
-    /// It runs 0.5 and cannot go back, because it has data format 3 or no disk.
+    /// It runs 0.5, and has data format 3 or no disk.
     pub const V0_5_FINISHED: Self = Self(6);
-    /// It runs 0.6, and may go back.
+    /// It runs 0.6, with the data format of 0.5.
     pub const V0_6: Self = Self(7);
     /// It runs 0.6, and has the newest data format or no disk.
     pub const V0_6_FINISHED: Self = Self(8);
@@ -51,7 +49,6 @@ pub struct Levels {
     /// Empty except during an upgrade.
     behind: BTreeMap<NodeId, FeatureLevel>,
     lowest: FeatureLevel,
-    is_finished: bool,
 }
 
 impl Default for Levels {
@@ -66,7 +63,7 @@ impl Levels {
     pub fn new(members: impl IntoIterator<Item = (NodeId, FeatureLevel)>, is_finished: bool) -> Self {
         let behind: BTreeMap<_, _> = members.into_iter().filter(|(_, level)| *level < FeatureLevel::NEWEST).collect();
         let highest = if is_finished { FeatureLevel::NEWEST } else { FeatureLevel::V0_6 };
-        Self { lowest: behind.values().copied().fold(highest, Ord::min), behind, is_finished }
+        Self { lowest: behind.values().copied().fold(highest, Ord::min), behind }
     }
 
     /// The level of a member.
@@ -77,12 +74,6 @@ impl Levels {
     /// The level that all members have. It is the newest only if no node of the previous release can join either.
     pub const fn lowest(&self) -> FeatureLevel {
         self.lowest
-    }
-
-    /// Whether no member can go back to the previous release. Unlike [`Self::lowest`], this stays true while a node
-    /// joins whose level is not known yet.
-    pub fn has_no_way_back(&self) -> bool {
-        self.is_finished || self.behind.is_empty()
     }
 
     /// The members below the newest level.

@@ -15,14 +15,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The format of a new directory. Raised when an older version could misread what is written.
+/// The format of a new directory, and of an older one after `finish-upgrade`.
+///
+/// Raise it for data that the previous release could misread. Write such data only if [`Format::number`] allows it,
+/// and in a cluster only if the lowest feature level is [`FeatureLevel::NEWEST`].
 pub const FORMAT: u32 = 3;
 
-/// The format of the releases up to 0.3. A directory keeps it until the operator finishes the upgrade.
-pub const FIRST_FORMAT: u32 = 1;
+/// The newest format that the previous release reads. A node gives it to an older directory when it starts.
+pub const START_FORMAT: u32 = 3;
 
-/// The first format with [blobs](bifro_core::blob).
-pub const BLOBS_FORMAT: u32 = 3;
+/// The format of the releases up to 0.3. Only tests still write it, to get data for the conversion.
+pub const FIRST_FORMAT: u32 = 1;
 
 /// The first format in which ranges may share the entries of the log.
 pub const BUNDLES_FORMAT: u32 = 3;
@@ -107,7 +110,7 @@ impl Format {
 
     /// The level of a node with this directory.
     pub fn level(&self) -> FeatureLevel {
-        if self.number() < FORMAT { FeatureLevel::V0_5 } else { FeatureLevel::V0_6_FINISHED }
+        if self.number() < FORMAT { FeatureLevel::V0_6 } else { FeatureLevel::V0_6_FINISHED }
     }
 
     /// Changes the marker. The number changes only when that is durable. Only tests lower it, for an empty directory.

@@ -14,7 +14,7 @@ from pathlib import Path
 from load import Crowd, Load
 from release import CHART, PASSWORD, ROOT, Release, password_file, run, wait_for
 
-PREVIOUS = "b947960"
+PREVIOUS = "e4ee1b32"
 # Far below shutdown.waitSeconds, which a pod uses up if it waits in vain.
 PROMPT_S = 60
 
@@ -143,18 +143,17 @@ class Chart(unittest.TestCase):
             skip(self, "set BIFRO_RELEASED_IMAGE")
         old = Path(self.enterContext(tempfile.TemporaryDirectory()))
         run("sh", "-c", f"git -C '{ROOT}' archive {PREVIOUS}:scripts/package/chart | tar -x -C '{old}'")
-        # Pods of one machine share the limit of locked memory. With io_uring, 0.4 needs more than that.
-        self.start("config.node.io=epoll", chart=old)
+        self.start(chart=old)
         release = self.release
         with self.change("upgrade, with a crash"):
             release.upgrade()
             release.crash(0)
-        self.assertIn(" 0.5.", release.ctl("--version"))
+        self.assertIn(" 0.6.", release.ctl("--version"))
         self.assertTrue(release.ctl("clients"), "an upgrade adds no key")
         with self.change("rollback"):
             release.helm("rollback", "bifro")
-        self.assertIn(" 0.4.", release.ctl("--version"))
-        for tag in ("0.4.0", "0.5.0"):
+        self.assertIn(" 0.5.", release.ctl("--version"))
+        for tag in ("0.5.0", "0.6.0"):
             with self.change(f"the new chart with the image of {tag}"):
                 release.upgrade(f"image.tag={tag}")
             self.assertIn(tag, release.ctl("--version"))

@@ -43,6 +43,11 @@ pub fn until(what: &str, mut is_met: impl FnMut() -> bool) {
 /// Announces that a test skips its work. The harness swallows what a passing test prints with `eprintln!`, so this
 /// writes to standard error itself. `scripts/ci.sh` collects these lines.
 pub fn skip(reason: &str) {
-    let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or_default());
+    skip_as(std::thread::current().name().unwrap_or_default(), reason);
+}
+
+/// As [`skip`], under a name that several tests share.
+pub fn skip_as(name: &str, reason: &str) {
+    let line = format!("SKIPPED {name}: {reason}\n");
     let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
 }

@@ -1,15 +1,12 @@
 //! The broker of the previous release, and clusters that run it.
 //!
-//! `BIFRO_RELEASED` names the broker of the previous release, as a binary or packed with xz. `BIFRO_RELEASED_0_1` to
-//! `BIFRO_RELEASED_0_3` name older ones. docs/development.md says how to build them.
+//! `BIFRO_RELEASED` names the broker of the previous release, and `BIFRO_RELEASED_0_1` to `BIFRO_RELEASED_0_4` name
+//! older ones. `scripts/released.sh` builds them.
 
 use crate::cluster::{LONG_QUEUES, SECRET, free_address, table, wait_for};
-use crate::process::fresh_dir;
-use crate::{Broker, PATIENCE, foreign, skip};
-use std::fs::File;
+use crate::{Broker, PATIENCE, skip, skip_as};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -17,40 +14,40 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
     variable: &'static str,
-    /// Where its broker is looked for without the variable.
-    packed: &'static str,
+    /// The name of the skip in `.ci/may-skip`.
+    skip: &'static str,
 }
 
 impl Release {
     /// The first release.
-    pub const V0_1: Self = Self { variable: "BIFRO_RELEASED_0_1", packed: "91fbade-bifro-uring.xz" };
+    pub const V0_1: Self = Self::older("BIFRO_RELEASED_0_1");
     /// The last release without queues.
-    pub const V0_2: Self = Self { variable: "BIFRO_RELEASED_0_2", packed: "4cb2353/bifro-uring.xz" };
+    pub const V0_2: Self = Self::older("BIFRO_RELEASED_0_2");
     /// The last release with data format 1.
-    pub const V0_3: Self = Self { variable: "BIFRO_RELEASED_0_3", packed: "5778573/bifro-uring.xz" };
-    /// Release 0.4.
-    pub const PREVIOUS: Self = Self { variable: "BIFRO_RELEASED", packed: "b947960/bifro-uring.xz" };
+    pub const V0_3: Self = Self::older("BIFRO_RELEASED_0_3");
+    /// The last release with data format 2.
+    pub const V0_4: Self = Self::older("BIFRO_RELEASED_0_4");
+    /// Release 0.5.
+    pub const PREVIOUS: Self = Self { variable: "BIFRO_RELEASED", skip: "previous-release" };
 
-    fn find(self) -> Option<PathBuf> {
-        let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-        let mut beside = above.map(|dir| dir.join("shared/released").join(self.packed));
-        std::env::var_os(self.variable).map(PathBuf::from).or_else(|| beside.find(|path| path.exists()))
+    const fn older(variable: &'static str) -> Self {
+        Self { variable, skip: "older-releases" }
     }
 
     /// Its broker. If there is none, prints a notice and returns `None`.
     ///
     /// # Panics
-    /// If it cannot be unpacked.
+    /// If the variable is empty.
     pub fn broker(self) -> Option<PathBuf> {
         if crate::seccomp::is_io_uring_refused() {
             skip("the earlier release needs io_uring");
             return None;
         }
-        let found = self.find();
-        if found.is_none() {
-            skip(&format!("no broker of an earlier release: set {}, as docs/development.md says", self.variable));
-        }
-        found.and_then(unpack)
+        let Some(path) = std::env::var_os(self.variable) else {
+            skip_as(self.skip, &format!("set {}, as docs/development.md says", self.variable));
+            return None;
+        };
+        Some(std::path::absolute(path).expect("the variable names a file"))
     }
 }
 
@@ -74,19 +71,6 @@ pub fn upgraded_from(program: &Path, node: Broker) -> Broker {
 /// The previous release's [broker](Release::broker).
 pub fn released() -> Option<PathBuf> {
     Release::PREVIOUS.broker()
-}
-
-fn unpack(path: PathBuf) -> Option<PathBuf> {
-    if path.extension().is_none_or(|extension| extension != "xz") {
-        return Some(std::path::absolute(path).expect("a path"));
-    }
-    let xz = foreign::find("xz", [])?;
-    let program = fresh_dir("released").join("bifro-uring");
-    let unpacked = File::create(&program).expect("a file");
-    let status = Command::new(xz).arg("-dc").arg(&path).stdout(unpacked).status().expect("xz runs");
-    assert!(status.success(), "{} cannot be unpacked", path.display());
-    assert!(Command::new("chmod").arg("+x").arg(&program).status().expect("chmod runs").success());
-    Some(program)
 }
 
 /// Starts a new node with this program, without waiting.

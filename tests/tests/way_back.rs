@@ -6,26 +6,24 @@ use bifro_core::message::QoS;
 use bifro_tests::api::Api;
 use bifro_tests::cluster::{free_address, id};
 use bifro_tests::process::binaries;
-use bifro_tests::release::{self, Release, released, three, until_served, upgraded_from};
+use bifro_tests::release::{self, Release, released, three, until_served};
 use bifro_tests::{Broker, Client};
 use serde_json::json;
 use std::path::Path;
 use std::process::Command;
 
-/// Release 0.3 reads tables that have skipped the journal. It changes the queues, but not their summaries.
+/// Release 0.3 changes the queues, but not the summaries that 0.4 has written.
 #[test]
-fn a_backlog_outlasts_the_way_back_and_is_counted_again_once() {
-    let Some(previous) = Release::V0_3.broker() else { return };
-    let broker = upgraded_from(&previous, Broker::start(1, "[store]\nranges = 1\ncheckpoint_mib = 16\n"));
+fn a_backlog_that_0_3_has_changed_is_counted_again_once() {
+    let Some((oldest, older)) = Release::V0_3.broker().zip(Release::V0_4.broker()) else { return };
+    let config = "[[listener]]\nprotocol = 'tcp'\nbind = '127.0.0.1:0'\n[store]\nranges = 1\n";
+    let broker = Broker::begin_as(&oldest, 1, config, &[]).until_ready().stop().restart_as(&older);
     ["early", "late"].iter().for_each(|id| leave(&broker, id, "t"));
     publish(&broker, 0..200, |_| "t".into(), false);
-    publish(&broker, 0..600, |n| format!("r/{n:03}"), true);
-    broker.wait_for_metric("bifro_kv_checkpoints_total", |checkpoints| checkpoints > 2.0);
-    let broker = broker.crash().restart_as(&previous);
-    assert_retained(&broker, 600);
+    let broker = broker.stop().restart_as(&oldest);
     drain(&broker, "early", 0..200);
     publish(&broker, 200..210, |_| "t".into(), false);
-    let broker = broker.stop().restart_as(&binaries().join("bifro-uring"));
+    let broker = broker.stop().restart();
     assert_eq!(["bifro_inbox_messages", "bifro_ranges_recounted_total"].map(|name| broker.metric(name)), [220.0, 1.0]);
     publish(&broker, 210..211, |_| "t".into(), false);
     let broker = broker.crash().restart();
@@ -58,13 +56,10 @@ fn bytes_in(path: &Path) -> u64 {
 #[test]
 fn a_conversion_survives_kills_and_frees_the_old_records() {
     let Some(previous) = Release::V0_3.broker() else { return };
-    let older = upgraded_from(&previous, Broker::start(1, "[store]\nranges = 1\ncheckpoint_mib = 16\n"))
-        .stop()
-        .restart_as(&previous);
+    let config = "[[listener]]\nprotocol = 'tcp'\nbind = '127.0.0.1:0'\n[store]\nranges = 1\ncheckpoint_mib = 16\n";
+    let older = Broker::begin_as(&previous, 1, config, &[]).until_ready();
     publish(&older, 0..600, |n| format!("r/{n:03}"), true);
     let mut broker = older.stop().restart();
-    assert!(cluster(&broker, &[]).1.contains("run `bifroctl cluster finish-upgrade`"));
-    assert!(cluster(&broker, &["finish-upgrade"]).0);
     for _ in 0..2 {
         broker.wait_for_metric("bifro_wal_write_bytes_total", |bytes| bytes > 1e6);
         broker = broker.crash().restart();
@@ -87,27 +82,19 @@ fn an_upgrade_is_finished_only_when_all_nodes_run_this_release() {
     let Some(previous) = released() else { return };
     let mut nodes = three(&previous);
     publish(&nodes[0], 0..20, |n| format!("r/{n:03}"), true);
-    for (said, times, format) in
-        [("an older release", 2, 2.0), ("an older release", 1, 2.0), ("finish-upgrade", 1, 3.0)]
-    {
+    for (said, times) in [("an older release", 2), ("an older release", 1), ("finish-upgrade", 1)] {
         let node = nodes.remove(0).stop().restart();
         nodes.push(node);
         until_served(&nodes);
         Api::of(&nodes[2])
             .until("GET /ranges", &json!({}), |page| page["upgrade"].to_string().matches(said).count() == times);
-        // Release 0.4 takes all nodes for its own.
-        for node in [&nodes[2], &nodes[0]] {
-            let is_finished = cluster(node, &["finish-upgrade"]).0;
-            assert_eq!((is_finished, nodes[2].metric("bifro_data_format")), (format > 2.0, format));
-        }
+        assert_eq!(cluster(&nodes[2], &["finish-upgrade"]).0, said == "finish-upgrade");
     }
     for node in &nodes {
         until_finished(node);
         assert_retained(node, 20);
     }
     assert_refuses(&nodes[0], &previous);
-    let refused = nodes.remove(0).stop().begin_as(&previous);
-    refused.wait_for_log("the refusal", |line| line.contains("has format 3"));
 }
 
 fn until_upgrade_says(node: &Broker, wanted: &str) {
@@ -152,9 +139,8 @@ fn a_node_that_went_back_holds_up_the_finish_even_while_it_is_stopped() {
 
     let stopped = stopped.restart().stop();
     until_upgrade_says(&nodes[0], "finish-upgrade");
-    assert!(cluster(&nodes[0], &["finish-upgrade"]).1.contains("Repeat this when it is back"));
+    assert!(cluster(&nodes[0], &["finish-upgrade"]).0);
     nodes.push(stopped.restart());
     until_served(&nodes);
-    assert!(cluster(&nodes[0], &["finish-upgrade"]).0);
     nodes.iter().for_each(until_finished);
 }

@@ -228,7 +228,7 @@ impl Monitor {
         }
     }
 
-    /// This process has stood still. Do not call it beside release 0.4, which would reach other verdicts.
+    /// This process has stood still.
     pub fn handle_pause(&mut self, now: Instant, pause: Pause) {
         if pause.at_most >= PAUSE_MIN {
             self.pauses.add_round(true);

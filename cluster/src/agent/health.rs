@@ -4,15 +4,12 @@ use super::Agent;
 use crate::view::View;
 use bifro_core::nodes::State;
 use bifro_core::time::Instant;
-use bifro_core::version::FeatureLevel;
 use bifro_health::{Cause, Effect, Verdict};
 use bifro_swim::Health;
 
 impl Agent {
     pub(super) fn check_health(&mut self, now: Instant) {
-        if let Some(pause) = self.pauses.check(self.clock.read())
-            && self.view.get().levels().lowest() >= FeatureLevel::V0_5
-        {
+        if let Some(pause) = self.pauses.check(self.clock.read()) {
             self.monitor.handle_pause(now, pause);
         }
         if self.monitor.next_timeout() <= now {
@@ -29,12 +26,7 @@ impl Agent {
             match effect {
                 Effect::Probe(node, sent_at) => self.links.socket().probe(&node, sent_at),
                 Effect::ProbeLinks(node, links, sent_at) => self.shard_ports.probe(&node, links, sent_at),
-                Effect::ReportFullNetwork(to) => {
-                    let view = self.view.get();
-                    if view.levels().of(to.id) >= FeatureLevel::V0_5 {
-                        self.links.report_full_network(to.address, view.me.nonce);
-                    }
-                }
+                Effect::ReportFullNetwork(to) => self.links.report_full_network(to.address, self.swim.me().nonce),
                 Effect::Send(address, message) => self.links.send_health(address, &message),
             }
         }

@@ -1,11 +1,10 @@
-//! The [`FeatureLevel`] of each member. Levels are kept in [records](crate::records), which release 0.4 stores and
-//! passes on unread.
+//! The [`FeatureLevel`] of each member. Levels are kept in [records](crate::records).
 //!
 //! | record | text | meaning |
 //! |---|---|---|
-//! | of a node | `… level=5` | Its level. Release 0.4 writes none, so the level falls when a node goes back. |
-//! | `absent/ID` | `level=4` | The node is down, and may return with this level. This outlasts the member table. |
-//! | `upgrade` | `level=6` | All members have reached this level, so the previous release is refused. |
+//! | of a node | `… level=8` | Its level. It falls when the node goes back to the previous release. |
+//! | `absent/ID` | `level=6` | The node is down, and may return with this level. This outlasts the member table. |
+//! | `upgrade` | `level=8` | All members have reached this level, so the previous release is refused. |
 
 use crate::member::{Announcement, Member, Status};
 use crate::message::Report;
@@ -29,7 +28,7 @@ fn text_of(level: FeatureLevel) -> String {
 
 fn level_in(text: &str) -> FeatureLevel {
     let number = text.split(' ').find_map(|field| field.strip_prefix(LEVEL)?.parse().ok());
-    number.map_or(FeatureLevel::V0_4, FeatureLevel)
+    number.map_or(FeatureLevel::UNKNOWN, FeatureLevel)
 }
 
 /// Reads a record `absent/ID`.
@@ -118,7 +117,7 @@ impl Swim {
     /// Records the level of a node that is down and may return, unless that level holds nothing back.
     pub(crate) fn note_absence(&mut self, id: NodeId) {
         let level = self.level_of(id);
-        if level < FeatureLevel::NEWEST && self.level_of(self.me.id) >= FeatureLevel::V0_5 {
+        if level < FeatureLevel::NEWEST && self.level_of(self.me.id) > FeatureLevel::UNKNOWN {
             self.put_record(absence_key(id), text_of(level));
         }
     }

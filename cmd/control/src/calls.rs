@@ -307,11 +307,10 @@ fn unreadable(error: &serde_json::Error) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    /// The list omits the calls that 0.4 makes only beside a node of 0.3.
     #[test]
     fn every_call_that_the_previous_release_makes_is_served() {
         let served = super::all_calls();
-        for name in include_str!("../../../tests/fixtures/v0.4/calls.txt").lines() {
+        for name in include_str!("../../../tests/fixtures/v0.5/calls.txt").lines() {
             assert!(served.iter().any(|(served, _)| *served == name), "{name}");
         }
     }

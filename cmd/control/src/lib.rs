@@ -63,6 +63,8 @@ mod waivers;
 pub mod walk;
 mod webhooks;
 
+pub use spares::raise_format;
+
 pub use local::Process;
 pub use metrics::ApiMetrics;
 pub use queues::status::Status as PartitionStatus;

@@ -132,13 +132,16 @@ pub(crate) fn check(dir: &Path) -> io::Result<u64> {
     Ok(repairs)
 }
 
-/// Changes the directory to the newest format. Two markers may differ in one bit, so a crash between the two writes
+/// Changes the directory to the format `number`. Two markers may differ in one bit, so a crash between the two writes
 /// would look like damage. The spare is therefore emptied first.
-pub(crate) fn raise_format(dir: &Path, format: &data_dir::Format) -> io::Result<()> {
+///
+/// # Errors
+/// If a file cannot be written.
+pub fn raise_format(dir: &Path, format: &data_dir::Format, number: u32) -> io::Result<()> {
     let (_paused, spare) = (identity::pause_writes(), disk::beside(&dir.join(FORMAT), identity::SPARE));
     write(&spare, "")?;
-    format.set(data_dir::FORMAT)?;
-    write(&spare, &data_dir::marker_text(data_dir::FORMAT))
+    format.set(number)?;
+    write(&spare, &data_dir::marker_text(number))
 }
 
 /// Moves the identity and its replicas into a new subdirectory, which it returns. Keys and users stay.

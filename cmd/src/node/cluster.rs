@@ -19,6 +19,7 @@ use bifro_core::timing::LINK_IDLE;
 use bifro_core::traffic;
 use bifro_genesis::{ClusterGenesis, Draft};
 use bifro_health::Vitals;
+use bifro_store::data_dir::START_FORMAT;
 use bifro_store::fatal::exit_process;
 use bifro_store::host::{NodeDir, random};
 use bifro_swim::{Config, Load};
@@ -68,7 +69,7 @@ pub(super) fn fingerprints(config: &NodeConfig) -> Vec<Fingerprint> {
 }
 
 fn read_secret(file: &str) -> Result<Secret, String> {
-    // A byte-order mark is kept, because the previous release treats it as part of the secret.
+    // A byte-order mark is kept, because earlier releases treat it as part of the secret.
     let bytes = read_bytes(Path::new(file), SECRET_BYTES_MAX).map_err(|fault| fault.problem)?;
     let text = String::from_utf8(bytes).map_err(|_| "is no text; `openssl rand -hex 32` makes a good one")?;
     let length = text.trim().chars().count();
@@ -114,6 +115,10 @@ pub(super) struct Member {
     /// The shards' ends of their links to other nodes, by shard.
     links: Vec<Links>,
     shard_ports: ShardPorts,
+    /// The node did not know a cluster at its start.
+    is_new: bool,
+    /// See [`Settings::founders`].
+    founders: Vec<NodeId>,
 }
 
 impl Member {
@@ -156,8 +161,9 @@ impl Member {
             secret,
             certificates: certificates.clone(),
         };
-        let entrance = Entrance::open(place, founding)?;
-        Ok(Some(Self { config: config.clone(), hello, identity, entrance, links, shard_ports, certificates }))
+        let is_new = founding.as_ref().is_some_and(|founding| founding.ledger.decided.is_none());
+        let (entrance, config, founders) = (Entrance::open(place, founding)?, config.clone(), Vec::new());
+        Ok(Some(Self { config, hello, identity, entrance, certificates, links, shard_ports, is_new, founders }))
     }
 
     /// This node's id.
@@ -178,6 +184,9 @@ impl Member {
         self.identity.begin()?;
         if let Some(genesis) = &known {
             self.hello.cluster = Some(genesis.cluster);
+            if self.is_new && genesis.founders.contains(&self.hello.node) {
+                self.founders.clone_from(&genesis.founders);
+            }
             self.links.iter_mut().for_each(|links| links.set_cluster(genesis.cluster));
         }
         Ok(known)
@@ -215,7 +224,7 @@ impl Member {
             roles: process.storage.roles(),
             place: place(config, &loaded.config.store).to_string(),
             level: process.storage.cells().format().level(),
-            founders: process.storage.founders(),
+            founders: self.founders,
             load: Box::new(move |is_draining| load(&metrics, listeners, is_draining)),
             ranges: Box::new(move |command, done| ranges.ask(command, done)),
             calls,
@@ -251,6 +260,7 @@ fn founding(dir: &NodeDir, ranges: u16, identity: &Identity, config: &ClusterCon
         draft,
         keep: Box::new(keep),
         is_newcomer: peers.is_empty(),
+        has_older_format: dir.format().number() < START_FORMAT,
         start: identity.starts(),
         waits_for_all: config.wait_for_all_seeds,
         detection: timings(config).detection(peers.len() + 1),

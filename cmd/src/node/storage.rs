@@ -13,6 +13,7 @@ use bifro_core::tenant::TenantName;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
 use bifro_services::{Cells, FindTenant, Placement, RangeServices};
+use bifro_store::data_dir::START_FORMAT;
 use bifro_store::fatal::{Wake, exit_process};
 use bifro_store::host::{HostError, Node, NodeDir, Repair, Replication, StorageCells, StoreConfig, random};
 use bifro_store::kv::{FjallConfig, SpaceLimits, files_cached};
@@ -111,6 +112,7 @@ impl Storage {
         let node = match dir.zip(cluster.clone()) {
             None => None,
             Some((dir, cluster)) => {
+                raise_format(loaded, &dir)?;
                 let node = open_node(loaded, dir, cluster)?;
                 node.cells().set_move_limit(loaded.config.store.move_bytes_per_s());
                 Some(Arc::new(node))
@@ -144,10 +146,6 @@ impl Storage {
     /// The configured roles that the node can fill.
     pub(super) const fn roles(&self) -> Roles {
         self.roles
-    }
-
-    pub(super) fn founders(&self) -> Vec<NodeId> {
-        self.cluster.as_ref().map_or_default(|cluster| cluster.founders.clone())
     }
 
     pub(super) fn cells(&self) -> Arc<StorageCells> {
@@ -224,6 +222,17 @@ impl Storage {
             );
         }
     }
+}
+
+/// Gives an older directory the format of the previous release, which is as far as a node can go back.
+fn raise_format(loaded: &Loaded, dir: &NodeDir) -> Result<(), StartError> {
+    let (path, found) = (&loaded.config.node.data_dir, dir.format().number());
+    if found < START_FORMAT {
+        bifro_control::raise_format(Path::new(path), dir.format(), START_FORMAT)
+            .map_err(|error| StartError::DataDir(format!("cannot write the file FORMAT in {path}: {error}")))?;
+        tracing::info!("the data directory had format {found}, and now has format {START_FORMAT}");
+    }
+    Ok(())
 }
 
 /// Only a node with peers repairs damage by itself. A single node would lose data, which its operator must decide.

@@ -53,10 +53,8 @@ const UNSYNCED: u8 = 1 << 3;
 const RETAIN: u8 = 1 << 2;
 /// The head ends with the sender.
 const SENDER: u8 = 1 << 4;
-/// The id of a blob stands in place of the payload. Since
-/// [`LinkVersion::V0_5`](bifro_transport::links::LinkVersion::V0_5).
+/// The id of a blob stands in place of the payload.
 const BLOB: u8 = 1 << 5;
-/// Release 0.4 ignores it.
 const WILL: u8 = 1 << 6;
 const DELAYED: u8 = 1 << 7;
 /// No expiry.

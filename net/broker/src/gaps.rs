@@ -5,7 +5,7 @@
 //!
 //! - A shard that has routed such a message without the node *reports* that, first thing on its next link. A node that
 //!   is cut off routes none, so it reports nothing, and the clients of the other nodes stay. Within the node's grace,
-//!   the services name the filters that were [`Missed`]. Later, or beside release 0.4, the report is for all filters.
+//!   the services name the filters that were [`Missed`]. Later, the report is for all filters.
 //! - A report may never come, because its sender dies or stays out of reach. So a shard that was *absent* (frozen, or
 //!   in contact with only a minority) assumes a gap unless all its peers are back within [`REPORTS_AWAITED_FOR`].
 
@@ -21,7 +21,6 @@ use bifro_core::ports::{ClusterView, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::INBOX_ORPHANED_MAX;
-use bifro_core::version::FeatureLevel;
 use bifro_mqtt::reason::Reason;
 use litemap::LiteMap;
 use std::collections::BTreeMap;
@@ -189,9 +188,7 @@ fn lacks_most_stores(nodes: &Nodes) -> bool {
 impl Broker {
     /// Call it before the services and the router learn of the change.
     pub(super) fn track_absences(&mut self, nodes: &Nodes) {
-        let is_noted = |node: &Node| {
-            nodes.levels.of(node.id) >= FeatureLevel::V0_5 && self.services.ask().pass_over(self.now, node.idx)
-        };
+        let is_noted = |node: &Node| self.services.ask().pass_over(self.now, node.idx);
         self.gaps.set_nodes(self.now, &self.nodes, nodes, self.router.routed(), is_noted);
     }
 

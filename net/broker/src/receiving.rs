@@ -67,9 +67,6 @@ impl Broker {
             // It replaces any earlier link from that shard.
             Via::From(..) => self.route(Event::LinkDown(via)),
         }
-        if version < LinkVersion::V0_5 {
-            self.stale.note_moved(None);
-        }
         self.metrics.links.add(1);
         self.services.ask().link_up(self.now, via, version);
         self.run_effects();

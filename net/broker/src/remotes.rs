@@ -41,10 +41,6 @@ struct Link {
 }
 
 impl Link {
-    fn has_bulk_lane(&self) -> bool {
-        self.version >= Some(LinkVersion::V0_5)
-    }
-
     fn capacity(&self) -> usize {
         let partial: usize = self.partial.iter().map(Vec::capacity).sum();
         self.batch.capacity()
@@ -55,9 +51,7 @@ impl Link {
     }
 
     fn put_forward(&mut self, now: Instant, number: u64, tenant: &str, forward: &Forward<'_>) {
-        let (mut message, origin) = (*forward.view, forward.origin);
-        // A cluster without disks can go back to 0.4 at any time.
-        message.blob.take_if(|_| self.version == Some(LinkVersion::V0_4));
+        let (message, origin) = (*forward.view, forward.origin);
         let mut frame =
             frames::Forward { publish: number, blob: None, tenant, unsynced: false, group: None, origin, message };
         match forward.target {
@@ -186,13 +180,9 @@ impl Remotes {
         let tenant = send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name);
         match send.lane {
             Lane::Urgent => frames::put_whole_service(tenant, &send.bytes, &mut link.urgent),
-            Lane::Bulk if link.has_bulk_lane() => frames::put_service(tenant, &send.bytes, &mut link.bulk),
-            Lane::Bulk | Lane::Control => frames::put_service(tenant, &send.bytes, &mut link.batch),
+            Lane::Bulk => frames::put_service(tenant, &send.bytes, &mut link.bulk),
+            Lane::Control => frames::put_service(tenant, &send.bytes, &mut link.batch),
         }
-    }
-
-    pub(super) fn has_bulk_lane(&self, via: Via) -> bool {
-        self.links.get(&via).is_some_and(Link::has_bulk_lane)
     }
 
     /// All other live nodes.

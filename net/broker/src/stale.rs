@@ -78,7 +78,7 @@ impl Stale {
         }
     }
 
-    /// None stands for all client ids. Release 0.4 reports none, so a new link with it means that.
+    /// None stands for all client ids.
     pub(super) fn note_moved(&mut self, clients: Option<&[u64]>) {
         if let Some(doubt) = &mut self.doubt {
             doubt.moved.extend(clients);

@@ -205,8 +205,6 @@ impl<T: Transport> Uplinks<T> {
                 self.arrived_bytes -= run.len();
                 let Some(&via) = self.paths.get(&link) else { return };
                 let taken = match lane {
-                    // A node of 0.4 that lacks a link asks here for an older kind of relay. It needs no answer.
-                    Lane::Bulk if !broker.remotes.has_bulk_lane(via) => return,
                     Lane::Control => broker.receive_batch(via, &run, work_max),
                     Lane::Bulk | Lane::Urgent => broker.receive_services(via, lane, &run),
                 };

@@ -14,7 +14,6 @@ use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::timing::ACK_WAIT;
 use bifro_range::inbox::AckWait;
-use bifro_range::inbox::LoadTerms;
 use bifro_store::host::Host;
 use bifro_store::wal::Space;
 use std::collections::VecDeque;
@@ -80,9 +79,8 @@ impl Context {
 
     /// For a message that takes different lanes on different occasions. It is dropped if the node is too old for it.
     pub(crate) fn send_remote_in(&mut self, lane: Lane, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
-        let version = self.links.version(via.node());
-        if message.needs() <= version {
-            self.out.out.remote.push(RemoteSend { via, tenant, bytes: message.encode(version), lane });
+        if message.needs() <= self.links.version(via.node()) {
+            self.out.out.remote.push(RemoteSend { via, tenant, bytes: message.encode(), lane });
         }
     }
 
@@ -98,11 +96,6 @@ impl Context {
     /// The highest QoS with which a will may come twice.
     pub(crate) fn repeatable_will_qos(&self) -> QoS {
         if self.is_planted(Mutation::PostponeQos2Wills) { QoS::ExactlyOnce } else { QoS::AtLeastOnce }
-    }
-
-    /// The terms as a planted mistake sees them.
-    pub(crate) fn planted_in(&self, terms: LoadTerms) -> LoadTerms {
-        if self.is_planted(Mutation::TrustOldSummaries) { LoadTerms { changed_in: 0, ..terms } } else { terms }
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) struct Links {
     generations: LiteMap<Peer, u32>,
     /// Numbers are not used again, because work from an old link may finish after its peer was forgotten and is back.
     last_generation: u32,
-    /// The version of the last link with each node. It decides how messages are encoded.
+    /// The version of the last link with each node. It decides which messages the node gets.
     versions: LiteMap<NodeIdx, LinkVersion>,
 }
 
@@ -139,7 +139,7 @@ impl Links {
 
     /// The version of the links with a node, or the oldest one until there has been a link.
     pub(crate) fn version(&self, node: NodeIdx) -> LinkVersion {
-        self.versions.get(&node).copied().unwrap_or(LinkVersion::V0_4)
+        self.versions.get(&node).copied().unwrap_or(LinkVersion::V0_5)
     }
 
     pub(crate) fn set_version(&mut self, node: NodeIdx, version: LinkVersion) {

@@ -47,8 +47,6 @@ pub enum Mutation {
     PostponeQos2Wills,
     /// A retained payload leaves the memory before a read can find its record.
     PageOutUnapplied,
-    /// A load trusts the summaries of queues although release 0.3 has changed these queues.
-    TrustOldSummaries,
     /// The conversion to data format 2 keeps only the head of a retained message.
     ConvertWithoutBody,
     /// A start ignores the state that a checkpoint has written into its table. bifro-store plants it.
@@ -81,7 +79,6 @@ impl Mutation {
         Self::AttachBeforeWill,
         Self::PostponeQos2Wills,
         Self::PageOutUnapplied,
-        Self::TrustOldSummaries,
         Self::ConvertWithoutBody,
     ];
 

@@ -1,16 +1,12 @@
-//! The full sync over a link that has just come up: client ids, and before them the routes for release 0.4.
+//! The full sync over a link that has just come up: the client ids for which the other node is responsible.
 //!
 //! The other node knows nothing of this shard, or what it knows may be wrong. The sync goes in small steps, so that
 //! turns stay short. It lists what existed when the link came up. Later changes are sent as they happen.
 
 use super::context::Context;
 use super::dict::DictService;
-use super::dist::DistService;
-use super::wire::Remote;
 use bifro_core::ids::{NodeIdx, Slot};
-use bifro_core::ports::Via;
 use bifro_core::time::Instant;
-use bifro_core::version::LinkVersion;
 use std::collections::VecDeque;
 use std::vec::IntoIter;
 
@@ -21,23 +17,13 @@ const STEP: usize = if cfg!(test) { 2 } else { 1_000 };
 #[derive(Debug)]
 struct Backlog {
     node: NodeIdx,
-    /// The next bucket of routes. None after the last, and for a node that fetches them.
-    bucket: Option<u16>,
     /// Connections whose client ids the node is responsible for.
     conns: IntoIter<Slot>,
 }
 
 impl Backlog {
     /// Sends one step. Returns true if more is left.
-    fn send(&mut self, cx: &mut Context, dist: &DistService, dict: &DictService) -> bool {
-        let via = Via::To(self.node);
-        if let Some(from) = self.bucket {
-            self.bucket = dist.exports.push_bucket(cx, self.node, from);
-            if self.bucket.is_some() {
-                return true;
-            }
-            cx.send_remote(via, None, &Remote::RoutesSynced);
-        }
+    fn send(&mut self, cx: &mut Context, dict: &DictService) -> bool {
         self.conns.by_ref().take(STEP).for_each(|conn| dict.resend(cx, self.node, conn));
         if self.conns.len() == 0 {
             dict.finish_sync(cx, self.node);
@@ -51,14 +37,10 @@ impl Backlog {
 pub(crate) struct Syncs(VecDeque<Backlog>);
 
 impl Syncs {
-    pub(crate) fn start(&mut self, cx: &mut Context, node: NodeIdx, dist: &DistService, dict: &DictService) {
+    pub(crate) fn start(&mut self, cx: &mut Context, node: NodeIdx, dict: &DictService) {
         self.cancel(node);
-        self.0.push_back(Backlog {
-            node,
-            bucket: (cx.links.version(node) < LinkVersion::V0_5).then_some(0),
-            conns: dict.registered_at(node).into_iter(),
-        });
-        self.step(cx, dist, dict);
+        self.0.push_back(Backlog { node, conns: dict.registered_at(node).into_iter() });
+        self.step(cx, dict);
     }
 
     pub(crate) fn cancel(&mut self, node: NodeIdx) {
@@ -70,9 +52,9 @@ impl Syncs {
         (!self.0.is_empty()).then(Instant::default)
     }
 
-    pub(crate) fn step(&mut self, cx: &mut Context, dist: &DistService, dict: &DictService) {
+    pub(crate) fn step(&mut self, cx: &mut Context, dict: &DictService) {
         if let Some(mut backlog) = self.0.pop_front()
-            && backlog.send(cx, dist, dict)
+            && backlog.send(cx, dict)
         {
             self.0.push_back(backlog);
         }

@@ -8,14 +8,14 @@
 
 use super::BlobDisk;
 use crate::aside;
-use crate::data_dir::{self, BLOBS_FORMAT, DataDir, Format};
+use crate::data_dir::{self, DataDir};
 use crate::reading::{ReadRate, is_unreadable};
 use crate::wal::{Durability, WalConfig, free_bytes};
 use bifro_core::blob::BlobId;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 /// A large file is synced in steps of this size, so that a sync of the log never waits behind all of it.
 const SYNC_BYTES: usize = 4 << 20;
@@ -25,7 +25,6 @@ pub(crate) struct BlobFiles {
     dir: PathBuf,
     /// The lock keeps a writer from using the folders before their maker has synced them.
     drafts: Mutex<PathBuf>,
-    format: Arc<Format>,
     /// Blobs have the durability and the reserve of the log.
     log: WalConfig,
 }
@@ -38,7 +37,7 @@ impl BlobFiles {
         if dir.exists() {
             aside::sync(&dir)?;
         }
-        Ok(Self { data: data.path().to_owned(), drafts: dir.join("new").into(), dir, format: data.format.clone(), log })
+        Ok(Self { data: data.path().to_owned(), drafts: dir.join("new").into(), dir, log })
     }
 
     fn path(&self, id: BlobId) -> PathBuf {
@@ -104,8 +103,6 @@ impl BlobDisk for BlobFiles {
         if free < self.log.reserve_bytes / 8 * 5 + u64::from(id.bytes) {
             return Err(ErrorKind::StorageFull.into());
         }
-        // A node that was no member when the upgrade was finished still has an older format.
-        self.format.set(self.format.number().max(BLOBS_FORMAT))?;
         let draft = {
             let drafts = self.drafts.lock().unwrap_or_else(PoisonError::into_inner);
             data_dir::make(&drafts)?;

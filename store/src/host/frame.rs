@@ -4,8 +4,6 @@
 //! receiver [splits](Frame::split) a frame by range. The order of variants and fields is part of the wire format, also
 //! in Raft's messages. The sender is not trusted: a malformed frame is rejected as a whole.
 
-mod older;
-
 use crate::kv::Pair;
 use bifro_core::ids::RangeId;
 use bifro_raft::limits::MESSAGE_ENTRIES_MAX;

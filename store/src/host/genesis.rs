@@ -105,6 +105,11 @@ impl NodeDir {
         self.node
     }
 
+    /// The format of the directory.
+    pub fn format(&self) -> &data_dir::Format {
+        &self.data.format
+    }
+
     /// The node's stored state of the founding protocol.
     ///
     /// # Errors

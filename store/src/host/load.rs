@@ -77,7 +77,7 @@ impl Host {
     pub fn load_terms(&self, range: RangeId) -> Option<LoadTerms> {
         let hosted = self.ranges.get(&range)?;
         let (changed_in, leads_in) = (hosted.changed_in.0, hosted.leadership()?.0);
-        Some(LoadTerms { changed_in, leads_in, ignores_summaries: self.ignores_summaries })
+        Some(LoadTerms { changed_in, leads_in })
     }
 
     /// Starts to load `spans` of a range that this node leads. They must be in order and must not overlap.

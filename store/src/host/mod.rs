@@ -143,7 +143,6 @@ pub struct Node {
     genesis: Genesis,
     space: SpaceLimits,
     replication: Replication,
-    ignores_summaries: bool,
     /// Each host takes out its own part.
     inherited: Mutex<Inherited>,
     cells: Arc<StorageCells>,
@@ -227,15 +226,8 @@ impl Node {
         let (cells, inherited) =
             (Arc::new(StorageCells::new(wal.metrics(), dir.data.format.clone())), Mutex::new(inherited));
         let (space, replication) = (config.space, config.replication);
-        let (scan, files, dir, ignores_summaries) = (None, Some((base, blob_files)), None, false);
-        Ok(Self { scan, files, blobs, genesis, space, replication, ignores_summaries, inherited, cells, kv, wal, dir })
-    }
-
-    /// Treats the summaries of queues as release 0.3 does, so that the next leader must migrate its ranges. For the
-    /// simulator and the torture.
-    #[must_use]
-    pub fn ignoring_summaries(self, ignores_summaries: bool) -> Self {
-        Self { ignores_summaries, ..self }
+        let (scan, files, dir) = (None, Some((base, blob_files)), None);
+        Ok(Self { scan, files, blobs, genesis, space, replication, inherited, cells, kv, wal, dir })
     }
 
     /// The identity of the node and its cluster.

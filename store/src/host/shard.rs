@@ -56,7 +56,6 @@ pub struct Host {
     pub(super) replication: Replication,
     /// Whether it runs in the simulator.
     pub is_simulated: bool,
-    pub(super) ignores_summaries: bool,
     /// What other threads can read of the storage.
     pub cells: Arc<StorageCells>,
     pub(super) multi: Multi,
@@ -158,7 +157,6 @@ impl Host {
         replication.raft = Config { proposal_bytes_max: PROPOSAL_BYTES_MAX, ..replication.raft };
         Self {
             is_simulated: node.is_simulated(),
-            ignores_summaries: node.ignores_summaries,
             genesis: node.genesis().clone(),
             replication,
             cells: node.cells(),

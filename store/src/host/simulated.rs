@@ -56,7 +56,6 @@ impl Node {
             genesis: Genesis::new(node, cluster),
             space,
             replication,
-            ignores_summaries: false,
             inherited: Mutex::new(inherited),
             cells,
             kv,

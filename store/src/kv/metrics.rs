@@ -15,7 +15,7 @@ bifro_core::metric_cells! {
         kv_checkpoint_bytes: Counter, "Bytes of write buffers that checkpoints have written.";
         kv_checkpoint_micros: Counter, "Microseconds that checkpoints took to write, with their compactions.";
         kv_appends_dropped: Counter, "Messages with log entries that followers have dropped, because their checkpoints have fallen behind. Leaders send them again.";
-        ranges_unconverted: Gauge, "Ranges that may have records of an earlier data format. `bifroctl cluster finish-upgrade` converts them.";
+        ranges_unconverted: Gauge, "Ranges that may have records of an earlier data format. The node converts them in the background.";
         moved_bytes: Counter, "Bytes sent to replicas that are new or behind, at most `store.move_mib_per_s`.";
         moving_sent_bytes: Gauge, "Of these, the bytes of snapshots that new replicas have not installed yet.";
         replicas_refilling: Gauge, "Replicas that have lost data, and do not vote until their leaders have refilled them.";

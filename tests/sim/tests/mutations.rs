@@ -104,7 +104,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "OvertakeHeldPushes" => Some(services::Script::AheadOfTheDisk),
         "ConfirmStepsOfOthers" => Some(services::Script::LateSteps),
         "GiveWithoutNote" => Some(services::Script::DyingMember),
-        "TrustOldSummaries" | "ConvertWithoutBody" => Some(services::Script::Upgrade),
+        "ConvertWithoutBody" => Some(services::Script::Upgrade),
         "AcknowledgeLostForwards" => Some(services::Script::BrokenLink),
         "TransferUnprepared" => Some(services::Script::Maintenance),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),

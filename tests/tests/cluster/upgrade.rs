@@ -7,7 +7,7 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_tests::client::{AckKind, Client};
-use bifro_tests::cluster::{free_address, id, wait_for};
+use bifro_tests::cluster::free_address;
 use bifro_tests::process::{Crashed, binaries};
 use bifro_tests::release::{Release, begin, released, three, until_served};
 use bifro_tests::seccomp::{self, Action, IO_URING};
@@ -233,27 +233,28 @@ fn files_in(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     }
 }
 
-fn assert_gives_up(node: &mut Broker, why: &str) {
-    assert!(!node.wait(PATIENCE).success());
-    node.wait_for_log("the reason", |line| line.contains(why) && line.contains("Upgrade all nodes to 0.4 first"));
+/// The releases that cannot share a cluster with this one.
+fn older_releases() -> impl Iterator<Item = PathBuf> {
+    [Release::V0_4, Release::V0_3, Release::V0_2, Release::V0_1].into_iter().filter_map(Release::broker)
 }
 
 #[test]
-fn a_node_does_not_join_nodes_before_0_4_and_changes_nothing() {
-    for old in [Release::V0_3, Release::V0_2].into_iter().filter_map(Release::broker) {
+fn a_node_does_not_join_nodes_before_0_5_and_changes_nothing() {
+    for old in [Release::V0_4, Release::V0_3].into_iter().filter_map(Release::broker) {
         let mut nodes = three(&old);
         leave_things(&nodes[0]);
         let stopped = nodes.remove(2).stop();
         let copy = stopped.copy();
         let before = files_in(&copy.dir.join("data"));
         let mut early = copy.begin_again();
-        assert_gives_up(&mut early, "runs release 0.3 or earlier");
+        assert!(!early.wait(PATIENCE).success());
+        early.wait_for_log("the remedy", |line| line.contains("Upgrade all nodes to 0.5 first"));
         let after = files_in(&early.dir.join("data"));
         let changed = before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path));
         assert_eq!(Vec::from_iter(changed), [""; 0].map(Path::new));
 
-        let mut newcomer = begin(&binaries().join("bifro-uring"), free_address(), nodes[0].address("cluster"));
-        assert_gives_up(&mut newcomer, "runs release 0.3 or earlier");
+        let newcomer = begin(&binaries().join("bifro-uring"), free_address(), nodes[0].address("cluster"));
+        newcomer.wait_for_log("the reason", |line| line.contains("0.6 accepts only 0.5"));
         nodes.push(stopped.restart_as(&old));
         until_served(&nodes);
         find_things(&nodes);
@@ -261,25 +262,8 @@ fn a_node_does_not_join_nodes_before_0_4_and_changes_nothing() {
 }
 
 #[test]
-fn a_node_does_not_join_while_a_member_with_0_3_is_down() {
-    let Some((old, previous)) = Release::V0_3.broker().zip(released()) else { return };
-    let mut nodes = three(&old);
-    let last = nodes.remove(2);
-    let mut nodes = Vec::from_iter(nodes.into_iter().map(|node| node.stop().restart_as(&previous)));
-    wait_for(&nodes[0], &["alive"; 3]);
-    let (name, last) = (id(&last), last.stop());
-    wait_for(&nodes[0], &["alive", "alive", "left"]);
-    let mut newcomer = begin(&binaries().join("bifro-uring"), free_address(), nodes[0].address("cluster"));
-    assert_gives_up(&mut newcomer, "is down, and last ran release 0.3");
-    assert_gives_up(&mut newcomer, &name);
-    // The last node itself may skip 0.4.
-    nodes.push(last.restart());
-    until_served(&nodes);
-}
-
-#[test]
 fn old_nodes_that_start_later_are_refused_and_do_not_wait_for_this_one() {
-    for old in releases_before_0_4() {
+    for old in older_releases() {
         let mut stopped = Vec::from_iter(three(&old).into_iter().map(Broker::crash));
         let early = stopped.remove(2).restart();
         let begun = Vec::from_iter(stopped.into_iter().map(|node| node.begin_as(&old)));
@@ -291,18 +275,36 @@ fn old_nodes_that_start_later_are_refused_and_do_not_wait_for_this_one() {
     }
 }
 
-fn releases_before_0_4() -> impl Iterator<Item = PathBuf> {
-    [Release::V0_3, Release::V0_2, Release::V0_1].into_iter().filter_map(Release::broker)
-}
-
 #[test]
 fn a_stopped_cluster_of_any_release_starts_with_all_its_data() {
-    for old in releases_before_0_4().chain(released()) {
+    for old in older_releases().chain(released()) {
         let nodes = three(&old);
         leave_things(&nodes[0]);
         let stopped = Vec::from_iter(nodes.into_iter().map(Broker::stop));
         find_things(&served(stopped.into_iter().map(Crashed::begin_again).collect()));
     }
+}
+
+#[test]
+fn a_cluster_that_has_not_finished_its_last_upgrade_is_upgraded_node_by_node() {
+    let Some((old, previous)) = Release::V0_4.broker().zip(released()) else { return };
+    let stopped = Vec::from_iter(three(&old).into_iter().map(Broker::stop));
+    let mut nodes = served(stopped.into_iter().map(|node| node.begin_as(&previous)).collect());
+    leave_things(&nodes[0]);
+    for _ in 0..nodes.len() {
+        assert_eq!(nodes[0].metric("bifro_data_format"), 2.0);
+        let node = nodes.remove(0).stop().restart();
+        assert_eq!(node.metric("bifro_data_format"), 3.0);
+        nodes.push(node);
+        until_served(&nodes);
+        // Nodes of both releases lead the ranges that store these.
+        let mut lamp = Client::connect(nodes[2].tcp(), Version::V5, "lamp");
+        lamp.subscribe("lamp/+", QoS::AtLeastOnce);
+        let mut sender = Client::connect(nodes[2].tcp(), Version::V5, "sender");
+        (0..AWAY).for_each(|n| assert!(!sender.publish_acked(&format!("$delayed/1/lamp/{n}"), b"on").is_error()));
+        lamp.recv_publishes(AWAY);
+    }
+    find_things(&nodes);
 }
 
 fn served(begun: Vec<Broker>) -> Vec<Broker> {

@@ -1,6 +1,7 @@
-//! This release opens a data directory of 0.4 that has every kind of data, both in the key-value store and in the log.
+//! This release opens data directories of 0.4 and 0.5 that have every kind of data, both in the key-value store and in
+//! the log. It also restores a backup of 0.5.
 //!
-//! If `tests/fixtures/v0.4/data.tar.gz` is missing, `BIFRO_RECORD=1` makes it with the broker of 0.4.
+//! If `tests/fixtures/v0.5/data.tar.gz` is missing, `BIFRO_RECORD=1` makes it with the programs of 0.5.
 
 use super::payload;
 use super::recorded::{ENDLESS, endless, publish, run};
@@ -25,6 +26,9 @@ const ROUNDS: [&str; 2] = ["base", "log"];
 const PASSWORD: &str = "a recorded password";
 /// The file beside the data directory that has the API key.
 const KEY_FILE: &str = "key";
+const BACKUP_FILE: &str = "backup";
+/// So many sessions get a firmware that it is stored as a blob.
+const DEVICES: usize = 20;
 
 fn directory() -> PathBuf {
     let (listener, bind) = ("[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n", free_address_for(3));
@@ -147,6 +151,42 @@ fn find_queues(node: &Broker, name: &str) {
     assert_eq!(texts(&mut worker(node, name), 2), ["done", "waiting"]);
 }
 
+fn firmware(name: &str) -> String {
+    name.repeat(250_000)
+}
+
+/// A blob that sessions share with a retained message, and a delayed message.
+fn leave_blob_and_delayed(node: &Broker, name: &str) {
+    let topic = format!("{name}/firmware");
+    for number in 0..DEVICES {
+        let mut device = session(node, &format!("{topic}/{number}"));
+        device.subscribe(&topic, AtLeastOnce);
+        device.disconnect();
+    }
+    let mut publisher = Client::connect(node.tcp(), V5, "");
+    publish(&mut publisher, &topic, &firmware(name), true);
+    publish(&mut publisher, &format!("$delayed/42949669/{name}/later"), "delayed", false);
+}
+
+fn find_blob(node: &Broker, name: &str) {
+    let (topic, expected) = (format!("{name}/firmware"), [firmware(name)]);
+    for number in 0..DEVICES {
+        assert!(texts(&mut session(node, &format!("{topic}/{number}")), 1) == expected, "device {number}");
+    }
+    let mut newcomer = Client::connect(node.tcp(), V5, "");
+    newcomer.subscribe(&topic, AtLeastOnce);
+    assert!(texts(&mut newcomer, 1) == expected);
+}
+
+/// The longest delay is 497 days. Once the recorded messages are overdue, each start publishes them.
+fn find_delayed(node: &Broker) {
+    bifro_tests::until("each delayed message waits, or is published", || {
+        let waiting = Api::of(node).column("/delayed", &json!({}), "/message/payload");
+        assert!(waiting.iter().all(|payload| payload == "delayed"), "{waiting:?}");
+        waiting.len() + node.metric("bifro_delayed_published_total") as usize == ROUNDS.len()
+    });
+}
+
 fn record(archive: &Path) {
     let program = released().expect("the broker that is to leave the data");
     let mut node = Broker::launch(Command::new(&program), 2, directory()).until_ready();
@@ -155,40 +195,72 @@ fn record(archive: &Path) {
         leave_accounts(&node, name);
         leave_queues(&node, name);
         leave_messages(&node, name);
+        leave_blob_and_delayed(&node, name);
     }
+    assert!(node.dir.join("data/blobs").is_dir());
+    let (mut bifroctl, admin) = (Command::new(program.with_file_name("bifroctl")), node.address("admin").to_string());
+    run(bifroctl.args(["backup", BACKUP_FILE, "--url", &admin]).current_dir(&node.dir));
     let key = Api::of(&node).with_new_key("recorded", "admin", None).key.expect("it was just made");
     let dir = node.crash().dir;
     std::fs::write(dir.join(KEY_FILE), key).expect("the directory is ours");
     let mut tar = Command::new("tar");
-    run(tar.args(["--exclude=LOCK", "-czSf"]).arg(archive).args(["data", KEY_FILE]).current_dir(dir));
+    run(tar.args(["--exclude=LOCK", "-czSf"]).arg(archive).args(["data", KEY_FILE, BACKUP_FILE]).current_dir(dir));
+}
+
+fn archive(release: &str) -> PathBuf {
+    checkout().join(format!("tests/fixtures/{release}/data.tar.gz"))
+}
+
+fn unpacked(release: &str) -> Option<PathBuf> {
+    let dir = bifro_tests::foreign::has(&["tar", "gzip"]).then(directory)?;
+    run(Command::new("tar").arg("-xzf").arg(archive(release)).current_dir(&dir));
+    Some(dir)
+}
+
+/// Starts a node on a recorded directory, and checks what all releases have left in it.
+fn opened_whole(dir: PathBuf) -> Broker {
+    let key = std::fs::read_to_string(dir.join(KEY_FILE)).ok();
+    let node = Broker::start_in(3, dir);
+    assert_eq!(Api::of(&node).refusal("GET /keys", &json!({})).0, 401);
+    let api = Api { key, ..Api::of(&node) };
+    api.ok("DELETE /keys", &json!({ "id": api.column("/keys", &json!({}), "/id")[0] }));
+    assert_eq!(node.metric("bifro_data_format"), 3.0);
+    for name in ROUNDS {
+        find_accounts(&node, name);
+        find_queues(&node, name);
+        find_messages(&node, name);
+    }
+    node
 }
 
 #[test]
-fn all_data_of_0_4_is_there_before_and_after_the_upgrade_is_finished() {
-    if !bifro_tests::foreign::has(&["tar", "gzip"]) {
-        return;
+fn all_data_of_0_4_is_there() {
+    let Some(dir) = unpacked("v0.4") else { return };
+    opened_whole(dir);
+}
+
+#[test]
+fn all_data_of_0_5_is_there() {
+    if std::env::var_os("BIFRO_RECORD").is_some() && !archive("v0.5").exists() {
+        record(&archive("v0.5"));
     }
-    let archive = checkout().join("tests/fixtures/v0.4/data.tar.gz");
-    if std::env::var_os("BIFRO_RECORD").is_some() && !archive.exists() {
-        record(&archive);
+    let Some(dir) = unpacked("v0.5") else { return };
+    let node = opened_whole(dir);
+    ROUNDS.iter().for_each(|name| find_blob(&node, name));
+    find_delayed(&node);
+}
+
+#[test]
+fn a_backup_of_0_5_is_restored_with_its_blobs() {
+    let Some(dir) = unpacked("v0.5") else { return };
+    let node = Broker::start_in(2, directory());
+    Api::of(&node).ctl(&["restore", &dir.join(BACKUP_FILE).to_string_lossy()], 0);
+    for name in ROUNDS {
+        find_blob(&node, name);
+        let mut user = log_in(&node, name, name).expect("the user is known");
+        assert!(texts(&mut user, 2) == ["not released", &large()]);
+        assert_eq!(texts(&mut worker(&node, name), 1), ["waiting"]);
+        until_queue(&node, &format!("{name}-out"), |queue| queue["state"] == "paused" && queue["messages"] == 1);
     }
-    for format in [2.0, 3.0] {
-        let dir = directory();
-        run(Command::new("tar").arg("-xzf").arg(&archive).current_dir(&dir));
-        let key = std::fs::read_to_string(dir.join(KEY_FILE)).ok();
-        let mut node = Broker::start_in(3, dir);
-        assert_eq!(Api::of(&node).refusal("GET /keys", &json!({})).0, 401);
-        let api = Api { key, ..Api::of(&node) };
-        api.ok("DELETE /keys", &json!({ "id": api.column("/keys", &json!({}), "/id")[0] }));
-        if format > 2.0 {
-            Api::of(&node).ok("POST /nodes/finish-upgrade", &json!({}));
-            node = node.stop().restart();
-        }
-        assert_eq!(node.metric("bifro_data_format"), format);
-        for name in ROUNDS {
-            find_accounts(&node, name);
-            find_queues(&node, name);
-            find_messages(&node, name);
-        }
-    }
+    find_delayed(&node);
 }

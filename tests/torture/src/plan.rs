@@ -100,8 +100,6 @@ pub struct Step {
     pub batches: u64,
     /// The fault to inject.
     pub faults: Faults,
-    /// It changes the queues of sessions as release 0.3 does. So the fault of the next process meets the migration.
-    pub is_older_release: bool,
     /// The data format. It is raised once in a life, and the next faults meet the conversion.
     pub format: u32,
     /// Decides the rest.
@@ -207,7 +205,7 @@ impl Life {
         let faults = Faults { target, at_sync, after, fault };
         let (shards, seed) = (1 + rng.below(3) as usize, rng.next_u64());
         let format = if number < self.steps / 3 { FIRST_FORMAT } else { FORMAT };
-        let step = Step { shards, rounds: 1, batches, faults, format, is_older_release: seed.is_multiple_of(4), seed };
+        let step = Step { shards, rounds: 1, batches, faults, format, seed };
         if let Some(scenario) = self.scenario {
             return Step { shards: 1, faults: scenario.faults(&mut rng), ..step };
         }

@@ -118,7 +118,7 @@ fn open_and_work(root: &Path, shared: &Shared, step: &Step, round: u64) {
         if shared.life.clients > 0 {
             node.cells().format().set(step.format).unwrap_or_else(|error| end(REFUSED, &chain(&error)));
         }
-        node.ignoring_summaries(step.is_older_release)
+        node
     };
     let nodes: Vec<Node> = (0..shared.life.nodes).map(open).collect();
     std::thread::scope(|scope| {

@@ -7,16 +7,13 @@ use bifro_core::ids::NodeId;
 use bifro_core::version::FeatureLevel;
 use core::time::Duration;
 
-const OLD: FeatureLevel = FeatureLevel::V0_4;
+const OLD: FeatureLevel = FeatureLevel::V0_5_FINISHED;
 const NEW: FeatureLevel = FeatureLevel::V0_6;
 const FINISHED: FeatureLevel = FeatureLevel::V0_6_FINISHED;
 const SETTLED: Duration = Duration::from_secs(5);
 
 fn describe(node: &mut Swim, level: FeatureLevel) {
-    match level {
-        OLD => _ = node.put_record(Key::Node(node.me().id), "zone=a".into()),
-        _ => node.describe("zone=a", level),
-    }
+    node.describe("zone=a", level);
 }
 
 fn cluster(levels: [FeatureLevel; 3]) -> World {

@@ -1,15 +1,11 @@
-//! The step that finishes an upgrade: every node changes to the newest data format, which older releases refuse.
+//! The step that finishes an upgrade: every node changes to the newest data format, and the previous release is refused.
 //!
-//! Each node raises its own format, and with it its feature level. Then the cluster stops accepting nodes of the
-//! previous release. The step can be repeated.
+//! Each node raises its own format to [`FORMAT`], and with it its feature level. Then the cluster stops accepting nodes
+//! of the previous release. The step can be repeated.
 
 use crate::Control;
 use crate::calls::{Answers, Call};
-use crate::operations::{can_delay, setting_records};
-use crate::replication;
 use crate::spares;
-use crate::tenants::KEPT_DEFAULTS;
-use bifro_access::directory::PLANS;
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
 use bifro_core::version::FeatureLevel;
@@ -49,23 +45,21 @@ impl Call for RaiseFormat {
     async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
         let older = control.state().storage.get().filter(|cells| cells.format().number() < FORMAT);
         let (Some(cells), Some(dir)) = (older.cloned(), control.data_dir.clone()) else { return Ok(()) };
-        // The caller may run 0.4, and mean format 2.
+        // The caller may run the previous release, and mean its format.
         require_this_release(control)?;
-        let raised = tokio::task::spawn_blocking(move || spares::raise_format(&dir, cells.format())).await;
+        let raised = tokio::task::spawn_blocking(move || spares::raise_format(&dir, cells.format(), FORMAT)).await;
         raised.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| {
             Problem::unavailable(format!("{} cannot write its file FORMAT: {error}", control.local.node()))
         })?;
         if let Some(handle) = control.state().cluster.handle() {
             handle.set_level(FeatureLevel::NEWEST).await;
         }
-        // The question makes the shards look at the format.
-        can_delay(&control.local).await?;
-        tracing::info!("the upgrade is finished: the data directory has format {FORMAT}, which 0.4 cannot open");
+        tracing::info!("the upgrade is finished: the data directory has format {FORMAT}");
         Ok(())
     }
 }
 
-/// Names the members that run 0.4, or that may come back with it.
+/// Names the members that run an older release, or that may come back with it.
 pub(crate) fn older_members(control: &Control) -> Option<String> {
     let view = control.state().cluster.view()?;
     let describe = |(id, _)| match view.running().any(|node| node.id == id) {
@@ -73,7 +67,7 @@ pub(crate) fn older_members(control: &Control) -> Option<String> {
         false => format!("{id} is down, and last ran an older release{}", remedy(id)),
     };
     let levels = view.levels();
-    let older = levels.behind().filter(|(_, level)| *level < FeatureLevel::V0_5);
+    let older = levels.behind().filter(|(_, level)| *level < FeatureLevel::V0_6);
     older.map(describe).reduce(|all, one| format!("{all}; {one}"))
 }
 
@@ -93,7 +87,7 @@ fn require_this_release(control: &Control) -> Result<(), Problem> {
 }
 
 fn too_early(why: &str) -> Problem {
-    Problem::conflict(format!("{why}. Nothing was changed. All nodes must be up, and run 0.5"))
+    Problem::conflict(format!("{why}. Nothing was changed. All nodes must be up, and run 0.6"))
 }
 
 /// What is left of an upgrade, for people.
@@ -109,7 +103,7 @@ pub(super) async fn status(control: &Arc<Control>) -> Option<String> {
     // Nodes that are all volatile have founded no cluster, and have nothing to finish.
     let view = control.state().cluster.view().filter(|view| view.cluster.is_some());
     if has_older_format || view.is_some_and(|view| view.levels().lowest() < FeatureLevel::NEWEST) {
-        let due = "the upgrade is not finished: when you no longer need the way back to 0.4, run `bifroctl cluster \
+        let due = "the upgrade is not finished: when you no longer need the way back to 0.5, run `bifroctl cluster \
                    finish-upgrade`";
         return Some(due.to_owned());
     }
@@ -117,21 +111,11 @@ pub(super) async fn status(control: &Arc<Control>) -> Option<String> {
     (ranges > 0).then(|| format!("the nodes are converting their data to format {FORMAT}; ranges left: {ranges}"))
 }
 
-/// With the newest format, `$delayed/` could delay messages. An upgrade must not change what a topic means.
-async fn keep_defaults(control: &Arc<Control>) -> Result<(), Problem> {
-    if control.call_all(ReportFormat {}).await.split().0.flatten().any(|node| node.format < FORMAT) {
-        let kept = [("delayed_publish".to_owned(), false.into())].into();
-        replication::write(control, setting_records(PLANS, KEPT_DEFAULTS, kept)).await?;
-    }
-    Ok(())
-}
-
 pub async fn finish(control: &Arc<Control>) -> Result<String, Problem> {
     require_this_release(control)?;
     if let Some(why) = failures(control.call_all(ReportFormat {}).await) {
         return Err(too_early(&why));
     }
-    keep_defaults(control).await?;
     if let Some(why) = failures(control.call_all(RaiseFormat {}).await) {
         return Err(Problem::unavailable(format!("{why}. Other nodes may have finished the upgrade: try again")));
     }
@@ -143,10 +127,7 @@ pub async fn finish(control: &Arc<Control>) -> Result<String, Problem> {
     if let Some(absent) = unfinished_member(control) {
         return Ok(format!("the running nodes use data format {FORMAT}, but {absent}. Repeat this when it is back"));
     }
-    Ok(format!(
-        "the upgrade is finished: the running nodes use data format {FORMAT}, and convert older data in the background. \
-         To let $delayed/ delay messages, set delayed_publish = true"
-    ))
+    Ok(format!("the upgrade is finished: the running nodes use data format {FORMAT}, and no node of 0.5 can join"))
 }
 
 fn failures<T>(Answers { unanswered, .. }: Answers<T>) -> Option<String> {

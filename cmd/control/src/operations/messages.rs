@@ -52,7 +52,7 @@ struct CountReceivers(Vec<(String, String)>);
 
 impl Call for CountReceivers {
     const TIMEOUT: Duration = Duration::from_secs(1);
-    /// For each pair, the fields of [`bifro_broker::Receivers`]. The third number is unused, but 0.4 expects it.
+    /// For each pair, the fields of [`bifro_broker::Receivers`]. The third number is unused, but 0.5 expects it.
     type Answer = Vec<(u64, u64, u64, Vec<u64>)>;
 
     async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {

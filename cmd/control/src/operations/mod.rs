@@ -42,7 +42,6 @@ pub(super) use queues::erase_queues;
 pub(super) use refresh::Reviews;
 pub(super) use retained::erase_retained;
 pub(super) use sessions::{operate, scan_range};
-pub(super) use tenants::setting_records;
 
 use crate::calls::Served;
 use bifro_api_types::Problem;

@@ -179,14 +179,10 @@ fn copy(
     contents.tenant = tenant.map(str::to_owned);
     contents.cluster.clone_from(&first.cluster);
     let (mut writer, mut cursor) = (Writer::begin(to, &contents, first.format).map_err(unwritable)?, None);
-    let (mut blobs, mut saved) = (Some(true), SavedBlobs::default());
+    let mut saved = SavedBlobs::default();
     loop {
-        let query = Query(BackupQuery { cursor: cursor.clone(), tenant: contents.tenant.clone(), blobs });
-        let answer = match persist(progress, || endpoint.send(route::ReadBackup, &query)) {
-            // Release 0.4 does not know this parameter.
-            Err(CtlError::Problem { status: 400, .. }) if blobs.take().is_some() => continue,
-            answer => answer?,
-        };
+        let query = Query(BackupQuery { cursor: cursor.clone(), tenant: contents.tenant.clone(), blobs: Some(true) });
+        let answer = persist(progress, || endpoint.send(route::ReadBackup, &query))?;
         let unreadable = |error| {
             endpoint.fault(format!("its backup is not understood ({error}): is this bifroctl older than the node?"))
         };

@@ -108,7 +108,7 @@ fn of_two_clocks_the_earlier_decides_what_has_expired() {
 
 #[test]
 fn links_to_the_previous_release_carry_dates_and_are_counted() {
-    let mut cluster = Cluster::speaking(LinkVersion::V0_4, 3);
+    let mut cluster = Cluster::speaking(LinkVersion::V0_5, 3);
     assert_eq!(agreed(&mut cluster, &[0, 0, -300]), [vec![0], vec![0; 2], vec![0; 3]]);
     assert!(cluster.nodes.iter().all(|node| node.metrics(0).links_older.read() == node.metrics(0).links.read()));
 }

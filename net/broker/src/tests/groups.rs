@@ -164,7 +164,7 @@ fn what_a_member_leaves_goes_at_the_pace_of_the_others_and_does_not_overflow() {
 
 #[test]
 fn members_of_another_node_that_are_away_leave_messages_to_those_here() {
-    let mut cluster = Cluster::speaking(LinkVersion::V0_4, 2);
+    let mut cluster = Cluster::speaking(LinkVersion::V0_5, 2);
     let connect_to = |cluster: &mut Cluster, node: usize, id: &str| {
         let who = cluster.nodes[node].accept(0, Version::V5);
         cluster.nodes[node].send(who, &connect(Version::V5, id, &[0x11, 0, 0, 0x0e, 0x10], 0));

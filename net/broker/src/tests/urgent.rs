@@ -6,7 +6,7 @@ use crate::shard::TURN_WORK;
 use crate::{Uplinks, frames};
 use bifro_core::ports::{RemoteSend, Via};
 use bifro_core::timing::ROUTE_LEASE_RENEWAL;
-use bifro_transport::links::{Blocks, Hello, Lane, LinkCounters, LinkEvent, LinkId, LinkVersion, SendError};
+use bifro_transport::links::{Blocks, Hello, Lane, LinkCounters, LinkEvent, LinkId, SendError};
 use bytes::Bytes;
 use std::net::SocketAddr;
 
@@ -120,31 +120,20 @@ fn the_urgent_lane_carries_only_messages_of_the_services() {
 }
 
 #[test]
-fn a_request_for_the_older_relay_is_ignored() {
-    let uplinks = turn_with(
-        &mut Cluster::speaking(LinkVersion::V0_4, 2),
-        vec![(Lane::Bulk, Bytes::from_static(b"\x02\0\0\0\0\0"))],
-    );
-    assert!(!uplinks.transport().is_closed && !uplinks.has_more());
-}
-
-#[test]
-fn a_bulk_message_arrives_in_parts_on_its_own_lane_unless_the_link_is_older() {
-    for (version, expected) in [(LinkVersion::V0_5, Lane::Bulk), (LinkVersion::V0_4, Lane::Control)] {
-        let mut cluster = Cluster::speaking(version, 2);
-        let (_, request) = renewal(&mut cluster);
-        let Broker { remotes, clients, now, .. } = &mut cluster.nodes[1].brokers[0];
-        let frame = frames::next(&mut &request[..], *now, &mut frames::Last::of(&[]));
-        let Some(frames::Frame::Service { bytes, .. }) = frame else { panic!("{frame:?}") };
-        let (via, bytes) = (Via::From(idx(0), ShardId(0)), bytes.to_vec());
-        let send = RemoteSend { via, tenant: None, bytes, lane: Lane::Bulk };
-        remotes.send_service(&send, &clients.tenants);
-        let mut batches = Vec::new();
-        remotes.flush(|_, lane, batch| {
-            assert_eq!(lane, expected);
-            batches.push((lane, batch.clone()));
-            true
-        });
-        assert_eq!(turn_with(&mut cluster, batches).transport().sent, [Lane::Urgent], "the lease is granted");
-    }
+fn a_bulk_message_arrives_in_parts_on_its_own_lane() {
+    let mut cluster = Cluster::new(2);
+    let (_, request) = renewal(&mut cluster);
+    let Broker { remotes, clients, now, .. } = &mut cluster.nodes[1].brokers[0];
+    let frame = frames::next(&mut &request[..], *now, &mut frames::Last::of(&[]));
+    let Some(frames::Frame::Service { bytes, .. }) = frame else { panic!("{frame:?}") };
+    let (via, bytes) = (Via::From(idx(0), ShardId(0)), bytes.to_vec());
+    let send = RemoteSend { via, tenant: None, bytes, lane: Lane::Bulk };
+    remotes.send_service(&send, &clients.tenants);
+    let mut batches = Vec::new();
+    remotes.flush(|_, lane, batch| {
+        assert_eq!(lane, Lane::Bulk);
+        batches.push((lane, batch.clone()));
+        true
+    });
+    assert_eq!(turn_with(&mut cluster, batches).transport().sent, [Lane::Urgent], "the lease is granted");
 }

@@ -14,7 +14,7 @@ pub const PREFIX_BYTES: usize = 4;
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// The stream after those of the lanes. Each of its messages is a *receipt*: how many more bytes of the bulk lane have
-/// been read, as a little-endian u64. Release 0.4 does not have it.
+/// been read, as a little-endian u64.
 pub(super) const RECEIPTS: usize = Lane::ALL.len();
 /// Streams in each direction.
 pub(super) const STREAMS: usize = RECEIPTS + 1;

@@ -19,7 +19,7 @@ use super::lane::{Blocks, Incoming, RECEIPTS, STREAMS, next_message, priority};
 use super::limits::LINK_WINDOW_BYTES;
 use super::relay::{Place, Ways};
 use super::secret::End;
-use super::{Lane, LinkCounters, LinkEvent, LinkId, LinkVersion, LinksConfig, tls, version};
+use super::{Lane, LinkCounters, LinkEvent, LinkId, LinksConfig, tls, version};
 use bifro_core::ids::ClusterId;
 use bifro_core::timing::LINK_OVERDUE;
 use bytes::Bytes;
@@ -117,8 +117,6 @@ pub(super) struct Link {
     readable: [bool; STREAMS],
     /// `None` until there is bulk data.
     bulk_rate: Option<BulkRate>,
-    /// Both ends know the stream of receipts.
-    has_receipts: bool,
 }
 
 impl Link {
@@ -144,7 +142,6 @@ impl Link {
             incoming: Default::default(),
             readable: [false; STREAMS],
             bulk_rate: None,
-            has_receipts: false,
         }
     }
 
@@ -325,11 +322,10 @@ impl Link {
 
     /// Opens the streams and queues the greeting.
     fn greet(&mut self, context: &mut Context<'_>) {
-        let Some(version) = version::negotiated(&self.connection, context.config.versions) else {
+        if version::negotiated(&self.connection, context.config.versions).is_none() {
             return self.fail(context, &CloseCause::Foreign);
-        };
-        self.has_receipts = version >= LinkVersion::V0_5;
-        for index in 0..RECEIPTS + usize::from(self.has_receipts) {
+        }
+        for index in 0..STREAMS {
             let id = stream(self.connection.side(), index);
             if self.connection.streams().open(Dir::Uni) != Some(id) {
                 return self.fail(context, &CloseCause::Foreign);
@@ -416,7 +412,7 @@ impl Link {
             context.counters.bytes_received += run.len() as u64;
             context.events.push(LinkEvent::Messages { link, lane, run });
         })?;
-        if lane == Lane::Bulk && bytes > 0 && self.has_receipts {
+        if lane == Lane::Bulk && bytes > 0 {
             self.outgoing[RECEIPTS].push(&bytes.to_le_bytes());
         }
         Ok(())

@@ -91,17 +91,24 @@ pub fn client(protocols: &[Vec<u8>], certificates: Option<&Certificates>) -> Res
     QuicClientConfig::try_from(config).map_err(TlsError::new)
 }
 
-const OTHER_VERSION: &str = "it has no protocol version in common with this node, so the older node needs an upgrade. \
-    0.5 accepts only 0.4, and only until the cluster's upgrade is finished (see docs/compatibility.md)";
+/// Advice for the log if [`is_other_version`].
+pub const OTHER_VERSION: &str = "it has no protocol version in common with this node, so the older node needs an \
+    upgrade. 0.6 accepts only 0.5, and only until the cluster's upgrade is finished (see docs/compatibility.md)";
+
+/// Whether a connection failed because its ends have no protocol version in common.
+pub fn is_other_version(lost: &ConnectionError) -> bool {
+    let code = match lost {
+        ConnectionError::TransportError(error) => error.code,
+        ConnectionError::ConnectionClosed(close) => close.error_code,
+        _ => return false,
+    };
+    u64::from(code) == CRYPTO_ERRORS + u64::from(u8::from(AlertDescription::NoApplicationProtocol))
+}
 
 /// Advice for the log if a connection failed because of a certificate or a version, otherwise `None`.
 pub fn refusal(lost: &ConnectionError) -> Option<String> {
-    let is_version = |code: u64| code == CRYPTO_ERRORS + u64::from(u8::from(AlertDescription::NoApplicationProtocol));
     match lost {
-        ConnectionError::TransportError(error) if is_version(error.code.into()) => Some(OTHER_VERSION.to_owned()),
-        ConnectionError::ConnectionClosed(close) if is_version(close.error_code.into()) => {
-            Some(OTHER_VERSION.to_owned())
-        }
+        _ if is_other_version(lost) => Some(OTHER_VERSION.to_owned()),
         ConnectionError::TransportError(error) => {
             let advice = advice(error.code.into())?;
             Some(format!("its certificate {advice} ({})", printable(&error.reason)))

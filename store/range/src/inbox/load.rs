@@ -45,8 +45,6 @@ pub struct LoadTerms {
     pub changed_in: u64,
     /// The term of the leader that loads them.
     pub leads_in: u64,
-    /// It neither reads nor writes the [summaries], as release 0.3. For tests of the migration.
-    pub ignores_summaries: bool,
 }
 
 /// The next step of a load.
@@ -98,8 +96,8 @@ impl<'a> Key<'a> {
 
 impl Loader {
     /// Loads into `table`, which must be empty.
-    pub fn new(mut table: InboxTable, LoadTerms { changed_in, leads_in, ignores_summaries }: LoadTerms) -> Self {
-        (table.accounts.summaries.term, table.accounts.summaries.are_ignored) = (leads_in, ignores_summaries);
+    pub fn new(mut table: InboxTable, LoadTerms { changed_in, leads_in }: LoadTerms) -> Self {
+        table.accounts.summaries.term = leads_in;
         let (last_generation, queues, sessions, transferred) = Default::default();
         Self {
             table,
@@ -131,9 +129,7 @@ impl Loader {
                 (spans.into(), Step::Queues)
             }
             Step::Queues => match table.accounts.summaries.mark {
-                Some(Mark { term, shared_below })
-                    if term >= self.changed_in && !table.accounts.summaries.are_ignored =>
-                {
+                Some(Mark { term, shared_below }) if term >= self.changed_in => {
                     table.accounts.shared.last = shared_below;
                     (self.queues.trust_summaries(table)?, Step::SharedMessages)
                 }

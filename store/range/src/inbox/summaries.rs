@@ -11,7 +11,7 @@
 //!
 //! Release 0.3 does not read these keys, and changes queues without them. So they count only if the mark is of the last
 //! leader that has changed the range. If not, the [load](super::load) reads all messages and writes them again. That is
-//! the migration too: it changes no message, so it can be repeated, and the way back stays open.
+//! the migration too: it changes no message, so it can be repeated.
 
 use super::accounts::{Key, Kind};
 use super::paged_out::PagedOut;
@@ -83,8 +83,6 @@ impl Summary {
 pub(super) struct Summaries {
     /// The term of this leader.
     pub(super) term: u64,
-    /// See [`LoadTerms::ignores_summaries`](super::LoadTerms::ignores_summaries).
-    pub(super) are_ignored: bool,
     /// As it is stored.
     pub(super) mark: Option<Mark>,
     /// Sessions that have a summary.
@@ -130,7 +128,7 @@ impl InboxTable {
     pub(super) fn has_summaries_to_seal(&self) -> bool {
         let (summaries, shared) = (&self.accounts.summaries, &self.accounts.shared);
         let are_outdated = !summaries.changed.is_empty() || summaries.is_mark_outdated(shared.last);
-        are_outdated && !summaries.are_ignored || shared.has_changes()
+        are_outdated || shared.has_changes()
     }
 
     /// Writes what has changed of these records.
@@ -138,9 +136,6 @@ impl InboxTable {
         let accounts = &mut self.accounts;
         let (Some(changes), summaries) = (&mut accounts.changes, &mut accounts.summaries) else { return };
         accounts.shared.seal(accounts.fetches.last(), accounts.fetches.oldest(), changes);
-        if summaries.are_ignored {
-            return summaries.changed.clear();
-        }
         while let Some(slot) = summaries.changed.pop_first() {
             let key = key_of(SUMMARY, &[&slot.index.to_be_bytes(), &slot.generation.to_be_bytes()]);
             match self.inboxes.occupant(slot).and_then(|inbox| Some((inbox.activity.summary?, &inbox.queue))) {

@@ -21,15 +21,14 @@ use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::timing::ROUTE_LEASE_OVER;
-use bifro_core::version::LinkVersion;
 use litemap::LiteMap;
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A [`Note`] on the wire. Times are microseconds by the sender's clock.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) sent_at: u64,
     pub(crate) filters: Option<Vec<u64>>,
@@ -136,7 +135,7 @@ impl Absences {
     }
 
     fn report(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        let Some(note) = self.notes.get_mut(&node).filter(|_| cx.links.version(node) >= LinkVersion::V0_5) else {
+        let Some(note) = self.notes.get_mut(&node) else {
             return;
         };
         note.unconfirmed += 1;

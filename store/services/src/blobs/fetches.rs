@@ -12,7 +12,6 @@ use bifro_core::lanes::Lanes;
 use bifro_core::nodes::Node;
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
-use bifro_core::version::LinkVersion;
 use bifro_store::window::Window;
 use litemap::LiteMap;
 use smallvec::SmallVec;
@@ -129,8 +128,7 @@ impl Fetches {
     fn choose_source(&mut self, cx: &Context, id: BlobId) {
         let Some(fetch) = self.open.get_mut(&id) else { return };
         let nodes = cx.links.nodes();
-        let is_older = |node: &Node| cx.links.is_up(node.idx) && cx.links.version(node.idx) < LinkVersion::V0_5;
-        let left = nodes.others.iter().filter(|node| !fetch.denied.contains(&node.id) && !is_older(node));
+        let left = nodes.others.iter().filter(|node| !fetch.denied.contains(&node.id));
         // A node that does not work sees no others.
         if left.clone().next().is_none() && nodes.state.works() {
             self.ended.push((id, Ended::Denied(std::mem::take(&mut fetch.denied))));

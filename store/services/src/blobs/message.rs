@@ -5,7 +5,7 @@ use bifro_core::blob::{Blob, BlobBytes, BlobId};
 use bifro_core::ids::{NodeId, PublisherKey, RangeId, ReqId};
 use bifro_core::ports::Via;
 use bifro_store::blobs::Marks;
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// A message between the blob services of two shards.
@@ -37,7 +37,7 @@ pub struct Want {
 }
 
 /// Where a blob is needed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Need {
     Memory,
     Disk,
@@ -87,7 +87,7 @@ impl Outcome {
 
 /// A message between the blob services of two nodes. An answer takes the link of its request, and repeats its token.
 /// The variant order is part of the format.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RemoteBlob {
     /// The sender keeps the blob until `Taken`. The receiver fetches it, unless it has it.
     Offer {

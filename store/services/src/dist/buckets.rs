@@ -3,7 +3,7 @@
 use super::RouteKey;
 use crate::context::Context;
 use bifro_core::ids::keyed_hash;
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// The first buckets have the members of shared groups. Both numbers are part of the protocol.
 const GROUP_BUCKETS: u16 = 64;
@@ -33,9 +33,7 @@ impl Hashed {
 }
 
 /// Sums up the routes of a bucket, whatever their order.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Digest {
     pub(crate) routes: u32,
     pub(crate) hash: u64,

@@ -108,19 +108,6 @@ impl Exports {
         cx.send_remote_in(lane, Via::To(node), None, &Remote::RoutesSynced);
     }
 
-    /// Sends a node of release 0.4 the first bucket from this number on. Returns the number at which to go on.
-    pub(crate) fn push_bucket(&self, cx: &mut Context, node: NodeIdx, from: u16) -> Option<u16> {
-        let number = *self.buckets.range(from..).next()?.0;
-        for ((tenant, route), nth) in self.routes(cx, &[number]) {
-            cx.send_remote(
-                Via::To(node),
-                Some(*tenant),
-                &Remote::Add { token: None, route: route.as_ref().into(), nth },
-            );
-        }
-        Some(number + 1)
-    }
-
     /// The routes of some buckets with their numbers, by tenant.
     fn routes(&self, cx: &Context, buckets: &[u16]) -> Vec<(&RouteKey, u32)> {
         let filters = buckets.iter().filter_map(|number| self.buckets.get(number)).flat_map(|bucket| &bucket.receivers);

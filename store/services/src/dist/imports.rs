@@ -22,7 +22,6 @@ use crate::wire::Remote;
 use bifro_core::ids::NodeIdx;
 use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
-use bifro_core::version::LinkVersion;
 use litemap::LiteMap;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -132,14 +131,8 @@ pub(crate) struct Imports {
 }
 
 impl Imports {
-    pub(crate) fn peer_up(&mut self, cx: &Context, peer: Peer) {
-        let imported = self.peers.entry(peer).or_default();
-        // Release 0.4 sends all its routes unasked, as changes.
-        imported.progress = (cx.links.version(peer.node) < LinkVersion::V0_5).then(|| Progress {
-            differing: imported.buckets.keys().map(|&number| (number, Differing::default())).collect(),
-            fetches_to: Some(u16::MAX),
-            reached: None,
-        });
+    pub(crate) fn peer_up(&mut self, peer: Peer) {
+        self.peers.entry(peer).or_default().progress = None;
     }
 
     pub(crate) fn peer_down(&mut self, peer: Peer) {

@@ -7,7 +7,7 @@ use crate::wire::{Conn, RemoteInbox};
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId};
 use bifro_core::ports::{Attached, Completion, Cut, Given, InboxMessage, PortError, Subscribed};
 use bifro_core::time::Instant;
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// The answer to an [`InboxRequest`](super::InboxRequest), or a notification for the owner of a session.
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl InboxAnswer {
 /// The wire form of an [`InboxAnswer`]. The variant order is part of the format: add new variants at the end.
 ///
 /// `AttachedApart` is `Attached` with [`Attached::is_apart`] set. The box keeps the size of the other variants.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum WireAnswer {
     Attached { req: u64, result: Result<Session, WirePortError> },
     Detached { req: u64 },

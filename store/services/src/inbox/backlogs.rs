@@ -16,7 +16,6 @@ use crate::links::Peer;
 use crate::ranges::inbox_id;
 use bifro_core::ids::{NodeIdx, RangeIdx};
 use bifro_core::time::Instant;
-use bifro_core::version::LinkVersion;
 use bifro_range::limits::INBOX_PACED_BYTES_MIN;
 use bifro_range::span::Priority;
 use bifro_store::host::{Read, ReadDone};
@@ -198,9 +197,8 @@ impl Backlogs {
 impl InboxService {
     /// Reads a page, now or when the window of its receiver has room.
     pub(super) fn fetch_paced(&mut self, cx: &mut Context, range: RangeIdx, read: Read) {
-        let is_paced = |node| node != NodeIdx::HERE && cx.links.version(node) >= LinkVersion::V0_5;
         match self.table(cx, range).receiver_of(read.token) {
-            Some((conn, bytes)) if bytes >= INBOX_PACED_BYTES_MIN && is_paced(conn.node) => {
+            Some((conn, bytes)) if bytes >= INBOX_PACED_BYTES_MIN && conn.node != NodeIdx::HERE => {
                 cx.metrics.backlog_pages_deferred.add(self.backlogs.enqueue(conn.node, range, read).into());
                 self.admit_pages(cx, conn.node);
             }

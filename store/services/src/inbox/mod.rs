@@ -44,7 +44,6 @@ use bifro_core::delayed::ClockLead;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
 use bifro_core::time::Instant;
-use bifro_core::version::LinkVersion;
 use bifro_range::inbox::{Allowance, InboxEffect, InboxTable, OwnerRef, Retired, SendWindow};
 use client::InboxClient;
 use clock_steps::ClockSteps;
@@ -122,12 +121,6 @@ impl InboxService {
             Some(client) => client.ask(cx, now, range, request),
             None => cx.out.send_to_range(range, Envelope::Request { range, request }),
         }
-    }
-
-    /// Whether a node of release 0.4 leads the range.
-    pub(crate) fn has_old_leader(&self, cx: &Context, range: RangeIdx) -> bool {
-        let node = self.client.as_ref().and_then(|client| client.leader(range)).map(|leader| leader.node);
-        node.is_some_and(|node| node != NodeIdx::HERE && cx.links.version(node) < LinkVersion::V0_5)
     }
 
     pub(crate) fn reattach(&mut self, cx: &mut Context, now: Instant, owner: InboxOwner<'_>, in_hand: InHand) {

@@ -114,7 +114,7 @@ impl InboxService {
         find_tenant: &dyn Fn(&str) -> Arc<TenantCtx>,
     ) -> Result<(), HostError> {
         let id = inbox_id(range);
-        let terms = cx.planted_in(host.load_terms(id).ok_or(HostError::Member { range: id })?);
+        let terms = host.load_terms(id).ok_or(HostError::Member { range: id })?;
         let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed), terms);
         loop {
             let spans =

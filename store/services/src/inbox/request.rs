@@ -15,7 +15,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::inbox::{InboxEffect, InboxTable, OwnerRef};
 use bifro_range::record::{decode_client, encode_client, encode_login};
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// A request to an inbox range. [`RangeServices`](crate::RangeServices) describes the operations.
@@ -252,7 +252,7 @@ impl InboxRequest {
 /// The wire form of an [`InboxRequest`]. The variant order is part of the format: add new variants at the end.
 ///
 /// The box of `DetachLooking` keeps the size of the others.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum WireRequest {
     Attach {
         req: u64,

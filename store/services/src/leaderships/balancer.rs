@@ -172,7 +172,7 @@ impl Balancer {
             let suits = |node| is_well(node) && proximity(node) != Proximity::Far;
             let mut step = next_step(nodes.me, members, &target, &nodes.spread, lag, suits);
             if step.is_none() && is_stable && !self.pinned.contains(&range) {
-                let order = leader_order(id, wanted, nodes.levels.lowest());
+                let order = leader_order(id, wanted);
                 step = preferred_leader(nodes.me, members, &order, lag, is_well, proximity).map(Move::Transfer);
             }
             let stays = self.transfers.has_declined(now, range) && !nodes.my_duties().is_draining;

@@ -5,7 +5,6 @@ use crate::context::Context;
 use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeId, RangeIdx, ShardId};
 use bifro_core::ports::Via;
-use bifro_core::version::LinkVersion;
 use bifro_store::host::Frame;
 
 pub(super) fn send_frames(cx: &mut Context) {
@@ -14,9 +13,7 @@ pub(super) fn send_frames(cx: &mut Context) {
         // A restarted node may be listed twice. The latest process has the highest index.
         let processes = cx.links.nodes().others.iter().filter(|node| node.id == to);
         if let Some(node) = processes.map(|node| node.idx).max() {
-            let is_older = cx.links.version(node) < LinkVersion::V0_5;
-            let message = if is_older { Remote::Raft { frame: frame.to_older() } } else { Remote::Replicate(frame) };
-            cx.send_remote_in(lane, Via::To(node), None, &message);
+            cx.send_remote_in(lane, Via::To(node), None, &Remote::Replicate(frame));
         }
     }
 }

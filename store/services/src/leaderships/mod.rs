@@ -469,7 +469,6 @@ pub(crate) fn acknowledge(cx: &mut Context, via: Via, message: &Remote) -> bool 
         (
             Via::From(..),
             Remote::Follows
-            | Remote::Ended { .. }
             | Remote::FansOut
             | Remote::Cold
             | Remote::Distances { .. }

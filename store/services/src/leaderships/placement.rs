@@ -5,7 +5,6 @@ use crate::ranges::inbox_id;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx, keyed_hash};
 use bifro_core::nodes::Nodes;
 use bifro_core::spread::Spread;
-use bifro_core::version::FeatureLevel;
 use bifro_raft::Membership;
 use std::collections::BTreeSet;
 
@@ -84,9 +83,9 @@ pub(super) fn attainable(
 /// The nodes of a range's replicas, the preferred leader first.
 ///
 /// The nodes take turns from range to range. A shard has every nth range, so the turns slip by one after 48 ranges.
-/// Then the usual numbers of shards all get an even share. Release 0.4 keeps the order of [`wanted`].
-pub(super) fn leader_order(range: RangeId, mut wanted: Vec<NodeId>, level: FeatureLevel) -> Vec<NodeId> {
-    if let Some((_, RangeIdx(nth))) = range.parts().filter(|_| level >= FeatureLevel::V0_5 && !wanted.is_empty()) {
+/// Then the usual numbers of shards all get an even share.
+pub(super) fn leader_order(range: RangeId, mut wanted: Vec<NodeId>) -> Vec<NodeId> {
+    if let Some((_, RangeIdx(nth))) = range.parts().filter(|_| !wanted.is_empty()) {
         bifro_core::sort::ascending(&mut wanted);
         let turn = usize::from(nth + nth / 48) % wanted.len();
         wanted.rotate_left(turn);
@@ -131,7 +130,7 @@ pub(crate) fn founding(range: RangeId, founders: &[NodeId]) -> Membership {
 
 /// The founder that should lead a range first. The balancer prefers the same one, so it has nothing to move later.
 pub(crate) fn first_leader(range: RangeId, founders: &[NodeId]) -> Option<NodeId> {
-    leader_order(range, wanted(range, founders, &Spread::default()), FeatureLevel::NEWEST).first().copied()
+    leader_order(range, wanted(range, founders, &Spread::default())).first().copied()
 }
 
 /// The next step of the leader `me`. None if all is in place, or a change is in progress. `wanted` comes from

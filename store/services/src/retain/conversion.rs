@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The pause between two steps. A shard converts up to 10 MiB a second.
 const STEP_PAUSE: Duration = Duration::from_millis(25);
-/// The pause while the upgrade is not finished, or the disk is full.
+/// The pause while the disk is full, or a test keeps the first format.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]

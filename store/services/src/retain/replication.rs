@@ -12,7 +12,6 @@ use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, ReqId, TenantIdx};
 use bifro_core::ports::{Flush, Via};
 use bifro_core::roles::Roles;
-use bifro_core::version::LinkVersion;
 use bifro_range::ReplyTo;
 use bifro_range::retain::Replica;
 use slab::Slab;
@@ -64,9 +63,8 @@ impl Replication {
             cx.send_to_nodes(&impaired, tenant, &Remote::Retain { token: None, replica: replica.clone() });
         }
         let token = token_of(self.outgoing.vacant_key());
-        let is_known = |&node: &NodeIdx| cx.links.version(node) >= LinkVersion::V0_5;
         let message = match flush {
-            Flush::Postponed if healthy.iter().all(is_known) => Remote::RetainLazily { token, replica },
+            Flush::Postponed => Remote::RetainLazily { token, replica },
             _ => Remote::Retain { token: Some(token), replica },
         };
         cx.send_to_nodes(&healthy, tenant, &message);
@@ -97,12 +95,7 @@ impl Replication {
 
     pub(super) fn resend(&self, cx: &mut Context, node: NodeIdx) {
         for (_, change) in self.outgoing.iter().filter(|(_, change)| change.awaited.contains(&node)) {
-            // The node may have come back with the previous release.
-            let message = match change.message.clone() {
-                Remote::RetainLazily { token, replica } => Remote::Retain { token: Some(token), replica },
-                message => message,
-            };
-            cx.send_remote(Via::To(node), Some(change.tenant), &message);
+            cx.send_remote(Via::To(node), Some(change.tenant), &change.message);
         }
     }
 

@@ -12,7 +12,6 @@ use bifro_core::ports::{Matches, Receiver, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::version::FeatureLevel;
-use bifro_store::data_dir::BLOBS_FORMAT;
 use std::sync::Arc;
 
 /// The copies that one receiver costs: to its leader, to two followers, and to its client's node.
@@ -36,10 +35,9 @@ impl RangeServices {
         self
     }
 
-    /// Whether no node can go back to a release that does not know blobs.
+    /// A node of 0.5 may still have a data format without blobs.
     fn allows_blobs(&self) -> bool {
-        self.cx.host.as_ref().is_none_or(|host| host.format() >= BLOBS_FORMAT)
-            && (!self.cx.links.is_clustered() || self.cx.links.nodes().levels.lowest() >= FeatureLevel::V0_5_FINISHED)
+        !self.cx.links.is_clustered() || self.cx.links.nodes().levels.lowest() >= FeatureLevel::V0_5_FINISHED
     }
 
     /// Copies a payload into a new blob, if that costs less than a copy for each of its receivers.

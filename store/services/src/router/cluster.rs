@@ -9,7 +9,6 @@ use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
-use bifro_store::host::Frame;
 use std::sync::Arc;
 
 impl RangeServices {
@@ -83,7 +82,7 @@ impl RangeServices {
         let removed = self.dist.resend_additions(&mut self.cx, node);
         self.release_additions(removed, &[node]);
         self.retain.resend_changes(&mut self.cx, node);
-        self.syncs.start(&mut self.cx, node, &self.dist, &self.dict);
+        self.syncs.start(&mut self.cx, node, &self.dict);
         self.retain.link_up(&mut self.cx, now, node);
     }
 
@@ -107,7 +106,7 @@ impl RangeServices {
         self.jobs.lose_peers(&mut self.cx, |other| other == peer);
         self.retain.peer_up(&mut self.cx, peer);
         dict::announce_link(&mut self.cx, peer, true);
-        self.dist.imports.peer_up(&self.cx, peer);
+        self.dist.imports.peer_up(peer);
         self.leases.peer_up(&mut self.cx, now, peer);
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.peer_up(&mut self.cx, peer);
@@ -168,9 +167,6 @@ impl RangeServices {
                 }
                 leaderships::acknowledge(cx, via, &message)
             }
-            (Recipient::Host, Via::From(node, _), None, Remote::Raft { frame }) => {
-                Frame::from_older(&frame).is_some_and(|frame| leaderships::route_frame(cx, node, frame))
-            }
             (Recipient::Host, Via::From(node, _), None, Remote::Replicate(frame)) => {
                 leaderships::route_frame(cx, node, frame)
             }
@@ -210,7 +206,7 @@ impl RangeServices {
             leaderships.handle_timeout(&mut self.cx, now, &mut self.inbox, &mut self.dist);
         }
         self.inbox.handle_leader_timeout(&mut self.cx, now);
-        self.syncs.step(&mut self.cx, &self.dist, &self.dict);
+        self.syncs.step(&mut self.cx, &self.dict);
         self.retain.handle_cluster_timeout(&mut self.cx, now, self.leases.unsynced());
     }
 }

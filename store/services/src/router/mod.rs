@@ -304,7 +304,7 @@ impl RangeServices {
 
     /// Takes a message from another node. Returns false if it is invalid. Then the link must be closed.
     pub fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool {
-        let message = Remote::decode(self.cx.links.version(via.node()), bytes);
+        let message = Remote::decode(bytes);
         let is_valid = message.is_some_and(|message| self.dispatch_remote(now, via, tenant, message));
         if is_valid {
             self.run_local(now);

@@ -18,7 +18,6 @@ use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::dist::RouteFilter;
 use bifro_range::inbox::InboxEffect;
-use bifro_store::data_dir::BLOBS_FORMAT;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -178,10 +177,6 @@ impl RangeServices {
 
     /// Asks for [`Completion::InboxBacklog`]. It does not come if the leader changes meanwhile.
     pub fn find_backlog(&mut self, now: Instant, owner: InboxOwner<'_>) {
-        if self.inbox.has_old_leader(&self.cx, owner.inbox.0) {
-            // Release 0.4 cannot say. It does not pace backlogs, so its silence is taken for their end.
-            return self.cx.out.complete(Completion::InboxBacklog { conn: owner.conn, begins_at: InboxSeq(u64::MAX) });
-        }
         self.ask(now, owner.inbox.0, InboxRequest::FindBacklog { owner: owner_ref(&owner) });
     }
 
@@ -295,14 +290,9 @@ impl RangeServices {
         self.run_local(now);
     }
 
-    /// Whether ranges can store delayed messages: they have a disk, and no leader is of a release that ignores them.
+    /// Whether ranges can store delayed messages, which needs a disk on this node or in its cluster.
     pub fn can_delay(&self) -> bool {
-        match &self.leaderships {
-            Some(_) => self.cx.links.nodes().levels.has_no_way_back(),
-            None => {
-                !self.cx.links.is_clustered() && self.cx.host.as_ref().is_some_and(|it| it.format() >= BLOBS_FORMAT)
-            }
-        }
+        self.leaderships.is_some() || !self.cx.links.is_clustered() && self.cx.host.is_some()
     }
 
     /// Lets a planned change of leader go ahead without a handed-back message, which must not be on its way.

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::wire::Remote;
-use bifro_core::ids::{ClusterId, InboxSeq, NodeId};
+use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
 use bifro_core::ports::{InboxOwner, Origin, PortError};
 use bifro_core::roles::Duties;
@@ -87,7 +87,7 @@ impl Alone {
         self.services.handle_timeout(self.now);
         let mut out = Out::default();
         self.services.drain(&mut out);
-        let is_report = |send: &&RemoteSend| Remote::decode(LinkVersion::NEWEST, &send.bytes) == Some(Remote::FansOut);
+        let is_report = |send: &&RemoteSend| Remote::decode(&send.bytes) == Some(Remote::FansOut);
         out.remote.iter().filter(is_report).count()
     }
 
@@ -129,24 +129,6 @@ fn a_route_outlives_the_leadership() {
 }
 
 #[test]
-fn a_leader_is_asked_for_the_backlog_unless_it_is_of_release_0_4() {
-    for (version, is_asked) in [(LinkVersion::V0_5, true), (LinkVersion::V0_4, false)] {
-        let mut alone = Alone::linked();
-        let (now, via, mut out) = (alone.now, Via::To(OTHER), Out::default());
-        alone.services.link_down(now, via);
-        alone.services.link_up(now, via, version);
-        assert!(alone.services.receive_remote(now, via, None, &Remote::Leads { range: 0, term: 9 }.encode(version)));
-        alone.services.drain(&mut Out::default());
-
-        let (conn, inbox) = (conn(ShardId(0), 1), (RangeIdx(0), slot(0)));
-        alone.services.find_backlog(now, InboxOwner { conn, client: &client("c"), tenant: TENANT, inbox, epoch: 1 });
-        alone.services.drain(&mut out);
-        let has_ended = matches!(out.completions[..], [Completion::InboxBacklog { begins_at: InboxSeq(u64::MAX), .. }]);
-        assert_eq!((out.remote.len(), has_ended), (is_asked.into(), !is_asked), "{version:?}");
-    }
-}
-
-#[test]
 fn other_nodes_are_told_again_and_again_while_broadcasts_wait() {
     let mut alone = Alone::linked();
     alone.broadcast(1, None);
@@ -163,12 +145,7 @@ fn other_nodes_are_told_again_and_again_while_broadcasts_wait() {
 fn leaders_stay_for_a_while_after_another_node_reports_broadcasts_unless_this_one_drains() {
     let (mut alone, nodes) = (Alone::linked(), Nodes::alone(ME));
     assert!(!alone.keeps_leaders(Duration::ZERO, &nodes));
-    assert!(alone.services.receive_remote(
-        alone.now,
-        Via::From(OTHER, ShardId(0)),
-        None,
-        &Remote::FansOut.encode(LinkVersion::NEWEST)
-    ));
+    assert!(alone.services.receive_remote(alone.now, Via::From(OTHER, ShardId(0)), None, &Remote::FansOut.encode()));
     let times = [FANOUT_REPORT_LASTS / 2, FANOUT_REPORT_LASTS];
     assert_eq!(times.map(|after| alone.keeps_leaders(after, &nodes)), [true, false]);
     let members = vec![Member { id: ME, duties: Duties { is_draining: true, ..Duties::default() } }];

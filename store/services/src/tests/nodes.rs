@@ -44,7 +44,6 @@ struct Cluster {
     traffic: Arc<Traffic>,
     links: BTreeMap<Key, Link>,
     /// Of the links that come up from now on.
-    version: LinkVersion,
     rng: Prng,
 }
 
@@ -72,7 +71,6 @@ impl Cluster {
             impaired: None,
             traffic: Arc::default(),
             links: BTreeMap::new(),
-            version: LinkVersion::NEWEST,
             rng: Prng::new(seed),
         };
         for from in 0..nodes {
@@ -133,7 +131,7 @@ impl Cluster {
 
     fn link(&mut self, (from, shard, to): Key) {
         self.links.insert((from, shard, to), Link { is_up: true, ..Link::default() });
-        let (end, version) = (self.lands_on(shard, to), self.version);
+        let (end, version) = (self.lands_on(shard, to), LinkVersion::NEWEST);
         self.call(to, end, |services, now, _| services.link_up(now, Via::From(idx(from), ShardId(shard)), version));
         self.call(from, ShardId(shard), |services, now, _| services.link_up(now, Via::To(idx(to)), version));
     }

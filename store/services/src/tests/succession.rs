@@ -109,9 +109,7 @@ impl Trio {
         }
         while storage.do_job() {}
         for RemoteSend { via, tenant, bytes, .. } in out.remote {
-            if self.busy == Some(at)
-                && matches!(Remote::decode(LinkVersion::NEWEST, &bytes), Some(Remote::Settled { .. }))
-            {
+            if self.busy == Some(at) && matches!(Remote::decode(&bytes), Some(Remote::Settled { .. })) {
                 continue;
             }
             let (to, via) = match via {

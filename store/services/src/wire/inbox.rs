@@ -12,10 +12,10 @@ use crate::inbox::{Caller, InboxAnswer, LeaderRequest, WireAnswer, WireRequest};
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// A message about an inbox. `shard` and `announcement` are always those of the [`Caller`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RemoteInbox {
     /// For the node that leads `range` in `term`.
     Request { shard: u16, range: u16, term: u64, announcement: u32, request: WireRequest },

@@ -1,8 +1,7 @@
 //! Messages between the services of two nodes. They contain no tenant index, because that differs between nodes: the
 //! driver adds the name.
 //!
-//! A [`Remote`] is encoded with postcard, which has no padding and writes small numbers in few bytes. Release 0.4 reads
-//! rkyv's unaligned archive instead, which pads every message to the largest.
+//! A [`Remote`] is encoded with postcard, which has no padding and writes small numbers in few bytes.
 
 mod inbox;
 pub(crate) mod parts;
@@ -12,7 +11,6 @@ pub(crate) use inbox::{Received, RemoteInbox};
 use super::absences::Report;
 use super::blobs::RemoteBlob;
 use super::dist::{Digest, Note, Renewal, Reply, Request};
-use super::inbox::{WireAnswer, WireRequest};
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
 use bifro_core::ports::{GroupName, Lane};
 use bifro_core::version::LinkVersion;
@@ -20,9 +18,7 @@ use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use bifro_range::dist::RouteFilter;
 use bifro_range::retain::Version;
 use bifro_store::host::Frame;
-use rkyv::rancor::Error;
-use rkyv::with::Skip;
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// Most messages fit into this, so their buffers need not grow.
 const USUAL_BYTES: usize = 448;
@@ -34,9 +30,9 @@ pub(crate) fn is_filter(text: &str) -> bool {
 
 /// A message from the services of a shard to those of another node.
 ///
-/// The order of the variants and the size of the largest are part of the format. So a new variant goes last, in a box
-/// if it is large. A message marked "back" travels over the receiver's link.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+/// The order of the variants is part of the format, so a new variant goes last.
+/// A message marked "back" travels over the receiver's link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Remote {
     /// The sender has a route. `nth` numbers the members of a group. With `token`, it is answered by `Added`.
     Add { token: Option<u32>, route: Route, nth: u32 },
@@ -44,7 +40,7 @@ pub(crate) enum Remote {
     Added { token: u32 },
     /// The sender no longer has the route.
     Remove { route: Route, nth: u32 },
-    /// Ends the answer to `FetchRoutes`. Release 0.4 sends it after all its routes.
+    /// Ends the answer to `FetchRoutes`.
     RoutesSynced,
     /// Back: asks for a lease on the receiver's routes. `at` is the sender's time, in microseconds.
     RenewLease { at: u64 },
@@ -76,17 +72,14 @@ pub(crate) enum Remote {
     FoundRetained { req: u64, more: Option<u64>, replicas: Vec<Vec<u8>> },
     /// Requests the next chunk.
     FindOn { key: u64 },
-    /// `Replicate` for release 0.4.
-    Raft {
-        #[serde(with = "serde_bytes")]
-        frame: Vec<u8>,
-    },
+    /// No node sends it. It keeps the numbers of the later variants.
+    FormerRaft,
     /// Back: the sender leads a range, and the receiver's node has its routes. Answered by `Follows`.
     Leads { range: u16, term: u64 },
     /// Back: that leadership is over.
     Ends { range: u16, term: u64 },
-    /// Release 0.4 answers `Ends` with it. Nobody waits for that.
-    Ended { range: u16, term: u64 },
+    /// As `FormerRaft`.
+    FormerEnded,
     /// Acknowledges the oldest unacknowledged `Leads` of this link.
     Follows,
     /// A connection of the sender wants its client id. Without `req`, it is the owner already and needs no answer.
@@ -155,11 +148,11 @@ pub(crate) enum Remote {
     /// About a blob, in either direction.
     Blob(RemoteBlob),
     /// Raft messages and snapshots.
-    Replicate(#[rkyv(with = Skip)] Frame),
+    Replicate(Frame),
     /// Renews the leases of ranges, over a link in either direction. Answered by `Renewed`, over the same link.
-    Renew(#[rkyv(with = Skip)] Renewal),
+    Renew(Renewal),
     /// The ranges of a `Renew` for which the answer is yes.
-    Renewed(#[rkyv(with = Skip)] Renewal),
+    Renewed(Renewal),
     /// As `Retain`, but it is answered before it is on the disk.
     RetainLazily {
         token: u32,
@@ -196,38 +189,17 @@ pub(crate) enum Recipient {
 }
 
 impl Remote {
-    pub(crate) fn encode(&self, version: LinkVersion) -> Vec<u8> {
-        if version < LinkVersion::V0_5 {
-            return rkyv::to_bytes::<Error>(self).expect("plain values can be archived").into_vec();
-        }
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let room = if let Self::Replicate(frame) = self { frame.bytes() } else { 0 };
         postcard::serialize_with_flavor(self, Vec::with_capacity(USUAL_BYTES + room))
             .expect("plain values can be serialised")
     }
 
-    /// The oldest link that carries the message.
+    /// The oldest link that carries the message. Name each variant here that the previous release lacks.
     pub(crate) const fn needs(&self) -> LinkVersion {
         match self {
-            Self::Distances { .. }
-            | Self::RouteDigests { .. }
-            | Self::FetchRoutes { .. }
-            | Self::Routes { .. }
-            | Self::RoutesCopied
-            | Self::Missed(_)
-            | Self::MissedNoted
-            | Self::Blob(_)
-            | Self::Replicate(_)
-            | Self::Renew(_)
-            | Self::Renewed(_)
-            | Self::RetainLazily { .. }
-            | Self::PageSent { .. }
-            | Self::PageReceived { .. }
-            | Self::Inbox(
-                RemoteInbox::Request { request: WireRequest::FindBacklog { .. }, .. }
-                | RemoteInbox::Answer { answer: WireAnswer::Backlog { .. }, .. },
-            ) => LinkVersion::V0_5,
             Self::SetLateWill { .. } | Self::WillOutdated { .. } => LinkVersion::V0_6,
-            _ => LinkVersion::V0_4,
+            _ => LinkVersion::V0_5,
         }
     }
 
@@ -290,7 +262,7 @@ impl Remote {
             | Self::RetainedSynced => Recipient::Retain,
             Self::Leads { .. }
             | Self::Ends { .. }
-            | Self::Ended { .. }
+            | Self::FormerEnded
             | Self::Follows
             | Self::FansOut
             | Self::Hold { .. }
@@ -299,21 +271,18 @@ impl Remote {
             | Self::Stops
             | Self::Distances { .. }
             | Self::Cold => Recipient::Leaderships,
-            Self::Raft { .. } | Self::Replicate(_) => Recipient::Host,
+            Self::FormerRaft | Self::Replicate(_) => Recipient::Host,
         }
     }
 
     /// None if the bytes are not a valid message.
-    pub(crate) fn decode(version: LinkVersion, bytes: &[u8]) -> Option<Self> {
-        if version < LinkVersion::V0_5 {
-            return rkyv::from_bytes::<Self, Error>(bytes).ok().filter(|message| message.needs() <= version);
-        }
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         postcard::from_bytes_exact(bytes).ok()
     }
 }
 
 /// A filter, alone or with its group.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Route {
     filter: String,
     /// Its name, and whether it is ordered.
@@ -335,7 +304,7 @@ impl From<Route> for RouteFilter {
 }
 
 /// A topic, and the version of its message or deletion.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
     pub(crate) topic: String,
     at: u64,
@@ -353,7 +322,7 @@ impl Offer {
 }
 
 /// A connection of the node that sends or receives it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Conn {
     shard: u16,
     index: u32,

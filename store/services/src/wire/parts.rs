@@ -11,7 +11,7 @@ use bifro_core::ports::{
 use bifro_core::time::Instant;
 use bifro_range::inbox::OwnerRef;
 use bifro_range::record::{decode_client, decode_message, encode_client, encode_message};
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 use std::num::{NonZeroU16, NonZeroU32};
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn read_subscription_id(id: u32) -> Option<NonZeroU32> {
 }
 
 /// A [`Slot`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Place {
     index: u32,
     generation: u32,
@@ -46,7 +46,7 @@ impl From<Place> for Slot {
 }
 
 /// An [`OwnerRef`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     inbox: Place,
     epoch: u64,
@@ -65,7 +65,7 @@ impl From<Owner> for OwnerRef {
 }
 
 /// An [`Origin`] without its group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Source {
     range: u16,
     inbox: Place,
@@ -88,7 +88,7 @@ impl From<Source> for Origin {
 }
 
 /// A [`ExchangeStep`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Exchange {
     Receive(Source),
     Release(Source),
@@ -129,7 +129,7 @@ impl Exchange {
 }
 
 /// A [`PortError`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum WirePortError {
     QuotaExceeded,
     NotOwner,
@@ -158,7 +158,7 @@ impl From<WirePortError> for PortError {
 }
 
 /// [`SubOptions`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Options {
     qos: u8,
     no_local: bool,
@@ -188,7 +188,7 @@ impl Options {
 }
 
 /// An [`InboxMessage`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Queued {
     seq: Option<u64>,
     #[serde(with = "serde_bytes")]
@@ -234,7 +234,7 @@ impl Queued {
 }
 
 /// A [`FutureWill`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Will {
     delay_us: u64,
     expiry_us: Option<u64>,
@@ -243,7 +243,7 @@ struct Will {
 }
 
 /// [`AttachTerms`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Terms {
     clean_start: bool,
     expiry_s: u32,
@@ -276,14 +276,14 @@ impl Terms {
 }
 
 /// [`Left`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum LeftBehind {
     Stored(u64),
     Unstored(Queued),
 }
 
 /// A [`DetachState`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
     seqs: Vec<u64>,
     next: u64,
@@ -338,7 +338,7 @@ impl State {
 }
 
 /// An [`OpenLookup`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lookup {
     full: String,
     /// Range, topic, and the messages and bytes that may still be found.
@@ -375,7 +375,7 @@ impl Lookup {
 }
 
 /// An [`Attached`] with what an earlier connection has passed on.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Inheritance {
     session: Session,
     is_apart: bool,
@@ -405,7 +405,7 @@ impl Inheritance {
 }
 
 /// An [`Attached`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Session {
     present: bool,
     inbox: Option<(u16, Place)>,

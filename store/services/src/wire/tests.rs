@@ -14,18 +14,18 @@ fn messages_are_read_as_they_were_written_and_what_is_cut_short_is_refused() {
         Remote::RoutesSynced,
         Remote::Register { req: None, conn: conn.into(), client_id: "a client of some length".into() },
     ];
-    for (message, &version) in messages.iter().flat_map(|it| LinkVersion::SPOKEN.iter().map(move |v| (it, v))) {
-        let bytes = message.encode(version);
-        assert_eq!(Remote::decode(version, &bytes).as_ref(), Some(message));
-        assert_eq!(Remote::decode(version, &bytes[..bytes.len() - 1]), None);
+    for message in &messages {
+        let bytes = message.encode();
+        assert_eq!(Remote::decode(&bytes).as_ref(), Some(message));
+        assert_eq!(Remote::decode(&bytes[..bytes.len() - 1]), None);
     }
 }
 
 #[test]
 fn a_small_message_takes_a_few_bytes_and_nothing_may_follow_it() {
-    let bytes = Remote::Added { token: 300 }.encode(LinkVersion::NEWEST);
+    let bytes = Remote::Added { token: 300 }.encode();
     assert_eq!(bytes.len(), 3);
-    assert_eq!(Remote::decode(LinkVersion::NEWEST, &[&bytes[..], &[0]].concat()), None);
+    assert_eq!(Remote::decode(&[&bytes[..], &[0]].concat()), None);
 }
 
 /// One message of each kind, including each inbox message. The notes about ranges have their own recording.
@@ -50,10 +50,8 @@ fn every_message() -> Vec<Remote> {
         Remote::FindRetained { req, filter: "a/#".to_owned() },
         Remote::FoundRetained { req, more: Some(11), replicas: vec![replica] },
         Remote::FindOn { key: 11 },
-        Remote::Raft { frame: b"a frame".to_vec() },
         Remote::Leads { range, term },
         Remote::Ends { range, term },
-        Remote::Ended { range, term },
         Remote::Register { req: Some(req), conn, client_id: "a client of some length".to_owned() },
         Remote::Registered { conn, req },
         Remote::Kick { conn },
@@ -110,15 +108,11 @@ fn blob_messages() -> [RemoteBlob; 5] {
     ]
 }
 
-/// Compares messages with their recordings, in the encoding of each release that knows them.
+/// Compares messages with their recordings.
 pub(crate) fn check_recorded(name: &str, messages: &[Remote]) {
-    for (version, name) in [(LinkVersion::V0_4, name), (LinkVersion::V0_5, &format!("{name}-16"))] {
-        let known = messages.iter().filter(|message| message.needs() <= version);
-        let frames: Vec<_> = known.map(|message| message.encode(version)).collect();
-        crate::recorded::check(name, &frames, |bytes| {
-            Remote::decode(version, bytes).map(|message| (format!("{message:?}"), message.encode(version)))
-        });
-    }
+    crate::recorded::check(name, &Vec::from_iter(messages.iter().map(Remote::encode)), |bytes| {
+        Remote::decode(bytes).map(|message| (format!("{message:?}"), message.encode()))
+    });
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use super::*;
 use bifro_core::ids::NodeId;
-use bifro_core::version::LinkVersion;
 use bifro_raft::{EntryKind, Membership, SnapshotMeta};
 use bifro_raft::{Index, Round, Term};
 use bytes::Bytes;
@@ -87,36 +86,31 @@ fn parts() -> impl Strategy<Value = Vec<(RangeId, Part)>> {
     vec(((0..9_u64).prop_map(RangeId), part()), 1..6)
 }
 
-/// A frame as a link of this version carries it.
-fn encode(version: LinkVersion, frame: Frame) -> Vec<u8> {
-    if version == LinkVersion::V0_4 { frame.to_older() } else { postcard::to_vec(&frame).expect("plain values") }
+fn encode(frame: &Frame) -> Vec<u8> {
+    postcard::to_vec(frame).expect("plain values")
 }
 
-fn decode(version: LinkVersion, bytes: &[u8]) -> Option<Frame> {
-    if version == LinkVersion::V0_4 { Frame::from_older(bytes) } else { postcard::from_bytes(bytes).ok() }
-}
-
-fn version() -> impl Strategy<Value = LinkVersion> {
-    prop::sample::select(LinkVersion::SPOKEN)
+fn decode(bytes: &[u8]) -> Option<Frame> {
+    postcard::from_bytes(bytes).ok()
 }
 
 proptest! {
     #[test]
-    fn a_frame_is_read_as_it_was_written_and_no_part_of_it_is_one(version in version(), parts in parts()) {
-        let bytes = encode(version, Frame(parts.clone()));
-        prop_assert_eq!(decode(version, &bytes), Some(Frame(parts)));
+    fn a_frame_is_read_as_it_was_written_and_no_part_of_it_is_one(parts in parts()) {
+        let bytes = encode(&Frame(parts.clone()));
+        prop_assert_eq!(decode(&bytes), Some(Frame(parts)));
         for cut in 0..bytes.len() {
-            prop_assert_eq!(decode(version, &bytes[..cut]), None, "cut at {}", cut);
+            prop_assert_eq!(decode(&bytes[..cut]), None, "cut at {}", cut);
         }
     }
 
     #[test]
-    fn no_bytes_do_harm(version in version(), bytes in vec(any::<u8>(), 0..200), parts in parts(), at in any::<prop::sample::Index>(), byte: u8) {
-        let mut damaged = encode(version, Frame(parts));
+    fn no_bytes_do_harm(bytes in vec(any::<u8>(), 0..200), parts in parts(), at in any::<prop::sample::Index>(), byte: u8) {
+        let mut damaged = encode(&Frame(parts));
         let at = at.index(damaged.len());
         damaged[at] = byte;
         for bytes in [[&[1], &bytes[..]].concat(), bytes, damaged] {
-            let _may_be_anything = decode(version, &bytes).map(|frame| frame.split(|_| 0));
+            let _may_be_anything = decode(&bytes).map(|frame| frame.split(|_| 0));
         }
     }
 
@@ -163,20 +157,6 @@ fn a_frame_beyond_the_limits_is_rejected_as_a_whole() {
     assert_eq!(Frame::default().split(|_| 0), None, "a frame says something");
 }
 
-#[test]
-fn a_frame_of_the_previous_release_may_not_contradict_itself() {
-    let chunk = Part::Chunk { last: LogId::new(1, 1), from: Vec::new(), pairs: Vec::new(), next: Some(vec![1]) };
-    let mut bytes = Frame(vec![(RangeId(1), chunk)]).to_older();
-    assert_eq!(Frame::from_older(&[&bytes[..], &[0]].concat()), None, "trailing bytes");
-    assert_eq!(Frame::from_older(&[&[2], &bytes[1..]].concat()), None, "another version");
-    let flag = 5 + 13 + 16 + 4;
-    assert_eq!(bytes[flag], 1);
-    bytes[flag] = 0;
-    assert_eq!(Frame::from_older(&bytes), None, "no rest, and where it begins");
-    bytes[flag] = 2;
-    assert_eq!(Frame::from_older(&bytes), None, "neither true nor false");
-}
-
 /// One of each kind.
 fn every_part() -> Vec<Part> {
     let (last, round, commit) = (LogId::new(3, 9), Round(5), Index(8));
@@ -215,10 +195,8 @@ fn every_part() -> Vec<Part> {
 
 #[test]
 fn frames_are_as_recorded() {
-    for (version, name) in [(LinkVersion::V0_4, "hosts"), (LinkVersion::V0_5, "hosts-16")] {
-        let frames = every_part().into_iter().map(|part| encode(version, Frame(vec![(RangeId(7), part)])));
-        crate::recorded::check(name, &Vec::from_iter(frames), |bytes| {
-            decode(version, bytes).map(|frame| (format!("{frame:?}"), encode(version, frame)))
-        });
-    }
+    let frames = every_part().into_iter().map(|part| encode(&Frame(vec![(RangeId(7), part)])));
+    crate::recorded::check("hosts", &Vec::from_iter(frames), |bytes| {
+        decode(bytes).map(|frame| (format!("{frame:?}"), encode(&frame)))
+    });
 }

@@ -59,9 +59,8 @@ pub(super) fn cluster(seed: u64, options: &Options) -> Simulation {
 }
 
 impl Simulation {
-    /// Call it before a node starts. Only a cluster whose upgrade is finished delays messages.
+    /// Call it before a node starts.
     pub(super) fn begin_delays(&mut self) {
-        self.world.link_version = bifro_transport::links::LinkVersion::NEWEST;
         self.checks.delays = Some(Delays::default());
     }
 }

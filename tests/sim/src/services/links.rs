@@ -19,7 +19,7 @@ const GREETING_POLL: Duration = Duration::from_millis(5);
 
 /// A quarter of the random runs use only what the previous release knows, as during an upgrade.
 pub(super) const fn version_for(seed: u64, options: &Options) -> LinkVersion {
-    if seed % 4 == 2 && options.script.is_none() { LinkVersion::V0_4 } else { LinkVersion::NEWEST }
+    if seed % 4 == 2 && options.script.is_none() { LinkVersion::V0_5 } else { LinkVersion::NEWEST }
 }
 
 /// A shard of a process.

@@ -18,6 +18,7 @@ use bifro_core::pause::{PauseDetector, Reading};
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::spread::Spread;
 use bifro_core::time::Instant;
+use bifro_core::version::FeatureLevel;
 use bifro_genesis::ClusterGenesis;
 use bifro_health::{Monitor, Vitals};
 use bifro_services::{Cells, Placement, RangeServices};
@@ -131,13 +132,12 @@ impl Node {
         }
     }
 
-    fn open_storage(&self, boot: u64, cluster: &ClusterGenesis, world: &World, fatal: Fatal) -> Storage {
+    fn open_storage(&self, cluster: &ClusterGenesis, world: &World, fatal: Fatal) -> Storage {
         let (id, config) = (self.id, config(&world.settings));
-        // An upgrade may begin with data of release 0.3, which lacks the summaries of queues.
-        let is_upgrade = world.link_version < LinkVersion::NEWEST || world.options.script == Some(Script::Upgrade);
         let storage = Storage::simulated(id, cluster.clone(), &self.disk, config, fatal)
-            .unwrap_or_else(|error| panic!("{id} does not start: {error}"))
-            .ignoring_summaries(is_upgrade && boot.is_multiple_of(2));
+            .unwrap_or_else(|error| panic!("{id} does not start: {error}"));
+        // An upgrade may begin with retained messages of the first format.
+        let is_upgrade = world.options.script == Some(Script::Upgrade);
         let format = if is_upgrade && self.starts == 0 { FIRST_FORMAT } else { FORMAT };
         storage.cells().format().set(format).expect("it has no file");
         storage
@@ -147,7 +147,7 @@ impl Node {
     pub(crate) fn start(&mut self, boot: u64, cluster: &ClusterGenesis, world: &World) {
         let (now, id, index) = (self.clock.read(world.queue.now()), self.id, (self.id.0 - 100) as usize);
         let fatal: Fatal = Arc::new(move |reason| panic!("{id} must not go on: {reason}"));
-        let storage = self.open_storage(boot, cluster, world, fatal.clone());
+        let storage = self.open_storage(cluster, world, fatal.clone());
         let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
         let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
         let (events, losses) = loss_sink();
@@ -229,11 +229,13 @@ impl Node {
 }
 
 impl Process {
-    /// Announces the node's feature level, as the underlay does. The previous release announces none.
+    /// Announces the node's feature level, as the underlay does.
     pub(crate) fn announce_level(&mut self, links: LinkVersion, founders: &[NodeId]) {
         if links == LinkVersion::NEWEST {
             self.swim.describe("", self.storage.cells().format().level());
             self.swim.finish_founding(founders);
+        } else {
+            self.swim.describe("", FeatureLevel::V0_5_FINISHED);
         }
     }
 

@@ -1,5 +1,5 @@
-//! Nodes of both releases lead the ranges in turn, while the backlogs of absent sessions grow. Then the
-//! upgrade is finished.
+//! The nodes lead the ranges in turn, while the backlogs of absent sessions grow. Then they convert their retained
+//! messages from the first data format.
 
 use super::cluster::Simulation;
 use super::maintenance::move_a_leader;

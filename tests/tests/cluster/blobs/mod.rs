@@ -182,18 +182,14 @@ fn the_api_and_a_queue_have_the_payload_after_a_restart() {
 }
 
 #[test]
-fn no_blob_is_made_while_the_way_back_is_open() {
+fn the_previous_release_reads_the_blobs_of_this_one() {
     let Some(previous) = released() else { return };
-    let (nodes, payloads) = ([upgraded_from(&previous, Broker::start(2, ""))], [&firmware(1)[..], &firmware(2)]);
+    let (nodes, payload) = ([upgraded_from(&previous, Broker::start(2, ""))], firmware(1));
     leave_sessions(&nodes);
-    publish(&nodes[0], &payloads[..1], false);
-    let nodes = nodes.map(|node| node.stop().restart_as(&previous));
-    sessions(&nodes).take(1).for_each(|client| expect(client, &payloads[..1]));
-    let nodes = nodes.map(|node| node.stop().restart());
-    Api::of(&nodes[0]).ok("POST /nodes/finish-upgrade", &json!({}));
-    publish(&nodes[0], &payloads[1..], false);
+    publish(&nodes[0], &[&payload], false);
     assert_eq!(files(&nodes[0].dir).len(), 1);
-    sessions(&nodes).skip(1).for_each(|client| expect(client, &payloads));
+    let nodes = nodes.map(|node| node.stop().restart_as(&previous));
+    sessions(&nodes).for_each(|client| expect(client, &[&payload]));
 }
 
 #[test]

@@ -25,7 +25,7 @@ struct Plan {
     /// Without it, a node has one or two shards, chosen anew at each restart.
     shards: Option<u16>,
     seed: u64,
-    /// After an orderly stop, a node often returns with the previous release. So its data is migrated again and again.
+    /// After an orderly stop, a node often returns with the previous release.
     changes_releases: bool,
 }
 

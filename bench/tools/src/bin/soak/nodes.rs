@@ -145,7 +145,7 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
         kept.change(&nodes[rng.below(plan.nodes as u64) as usize], &mut rng);
         has_spared |= nodes.iter().any(|node| node.metric("bifro_inbox_writes_spared_total") > 0.0);
         let at = rng.below(plan.nodes as u64) as usize;
-        // The restart meets the conversion. The step fails while a node runs the previous release.
+        // The step fails while a node runs the previous release.
         let finish = || Api::of(&nodes[at]).call("POST /nodes/finish-upgrade", &json!({})).0 == 200;
         if previous.take_if(|_| begin.elapsed() > plan.time / 2 && finish()).is_some() {
             std::thread::sleep(Duration::from_millis(1_000 + rng.below(500)));

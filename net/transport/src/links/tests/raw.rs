@@ -24,7 +24,7 @@ impl Raw {
         socket.set_nonblocking(true).expect("option");
         let mut endpoint = Endpoint::new(Arc::new(EndpointConfig::default()), None, false, None);
         let client = ClientConfig::new(Arc::new(
-            tls::client(&[crate::links::version::alpn(LinkVersion::V0_4)], None).expect("TLS"),
+            tls::client(&[crate::links::version::alpn(LinkVersion::NEWEST)], None).expect("TLS"),
         ));
         let address = peer.links.local_addr();
         let now = peer.clock.monotonic(peer.now());

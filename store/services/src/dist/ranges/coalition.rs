@@ -9,7 +9,7 @@
 
 use bifro_core::ids::{NodeId, RangeIdx};
 use bifro_raft::Membership;
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ const ANSWERS_KEPT: usize = 4;
 pub(super) type NodeIds = SmallVec<NodeId, 8>;
 
 /// The replicas of a range, as its leader has last reported them.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replicas {
     /// Voters and learners.
     nodes: Vec<u64>,

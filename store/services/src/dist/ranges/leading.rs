@@ -18,7 +18,6 @@ use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
 use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
 use bifro_core::timing::{EARLIER_LEASES_OVER, ROUTE_LEASE_OVER, ROUTE_LEASE_STALE};
-use bifro_core::version::LinkVersion;
 use bifro_raft::Membership;
 use bifro_range::dist::{PackedRoute, RouteSet};
 use bifro_range::inbox::InboxTable;
@@ -245,12 +244,7 @@ impl Range {
     pub(super) fn ask_voters(&mut self, env: &mut Env<'_>) {
         let (Role::Leading(leading), Some(members)) = (&self.role, membership(env.cx, self.idx)) else { return };
         for watcher in leading.watchers.iter().filter(|watcher| members.is_voter(watcher.id)) {
-            let node = watcher.sender.peer.node;
-            if env.cx.links.version(node) >= LinkVersion::V0_5 {
-                env.common.post.renewal(node).ask_term(&env.cx.layout, self.idx);
-            } else {
-                watcher.send(&mut env.common.post, self.idx, Item::IsTermCurrent { at: env.common.now.as_micros() });
-            }
+            env.common.post.renewal(watcher.sender.peer.node).ask_term(&env.cx.layout, self.idx);
         }
         let replicas = members.into();
         self.set_replicas(env, replicas);

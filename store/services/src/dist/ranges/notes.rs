@@ -5,17 +5,17 @@
 use super::coalition::Replicas;
 use crate::wire::is_filter;
 use bifro_range::dist::{BUCKETS, PackedRoute, records};
-use rkyv::{Archive, Deserialize, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// A request or a reply, with its range.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note<T> {
     pub(crate) range: u16,
     pub(crate) body: T,
 }
 
 /// Goes over the sender's link.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Asks the leader of a term for a stream of [`Item`]s. `watch` is the sender's number for the stream.
     Watch { watch: u32, term: u64, digest: u64 },
@@ -28,7 +28,7 @@ pub enum Request {
 }
 
 /// What a watcher tells its leader.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
     /// All routes up to this change are in the sections. The sender has attested to the copies of `holders`.
     Installed { seq: u64, holders: Vec<u64> },
@@ -41,7 +41,7 @@ pub enum Report {
 }
 
 /// Goes back over the receiver's link.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// From the leader.
     Stream { watch: u32, item: Item },
@@ -52,7 +52,7 @@ pub enum Reply {
 }
 
 /// What a leader tells a watcher.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Item {
     /// The leader's copy after change `seq`. All later changes follow. `digests` is empty if the copies are equal.
     Digests { seq: u64, digests: Vec<u64> },

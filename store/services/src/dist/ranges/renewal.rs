@@ -140,7 +140,6 @@ impl Ranges<'_> {
 mod tests {
     use super::*;
     use crate::wire::tests::check_recorded;
-    use bifro_core::version::LinkVersion;
 
     const LAYOUT: Layout = Layout { shard: ShardId(1), shards: 4, ranges: 1_024, seed: 0 };
 
@@ -159,7 +158,7 @@ mod tests {
         let mut named: Vec<_> = all.bits().map(|bit| all.range(bit)).collect();
         named.sort_unstable();
         assert_eq!(named, Vec::from_iter(LAYOUT.local_ranges()));
-        assert_eq!(Remote::Renew(all).encode(LinkVersion::NEWEST).len(), 13 + 2 * 256 / 8);
+        assert_eq!(Remote::Renew(all).encode().len(), 13 + 2 * 256 / 8);
     }
 
     #[test]

@@ -17,7 +17,6 @@ use crate::inbox::Leader;
 use crate::ranges::inbox_id;
 use bifro_core::ids::NodeIdx;
 use bifro_core::time::Instant;
-use bifro_core::version::LinkVersion;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -79,7 +78,7 @@ impl Range {
             }
             Stage::Fetching => {}
             Stage::InStep if env.common.is_retiring => {}
-            Stage::InStep if is_unchanged && env.cx.links.version(leader.node) >= LinkVersion::V0_5 => {
+            Stage::InStep if is_unchanged => {
                 env.common.post.renewal(leader.node).ask_lease(&env.cx.layout, self.idx);
             }
             Stage::InStep => self.report(env, Report::Renew { at: env.common.now.as_micros() }),

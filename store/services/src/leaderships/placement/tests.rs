@@ -366,8 +366,7 @@ fn every_shard_of_three_nodes_leads_about_a_third_of_its_ranges() {
 }
 
 #[test]
-fn beside_the_previous_release_its_choice_of_leaders_stays() {
+fn leaders_take_turns_by_id_as_in_the_previous_release() {
     let (range, wanted) = (inbox_id(RangeIdx(1)), vec![NodeId(3), NodeId(1), NodeId(2)]);
-    assert_eq!(leader_order(range, wanted.clone(), FeatureLevel::V0_4), wanted);
-    assert_eq!(leader_order(range, wanted, FeatureLevel::V0_5), [2, 3, 1].map(NodeId));
+    assert_eq!(leader_order(range, wanted), [2, 3, 1].map(NodeId));
 }

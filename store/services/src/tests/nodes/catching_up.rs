@@ -92,10 +92,7 @@ impl Cluster {
     fn watch(&mut self, key: Key) -> Vec<Vec<Remote>> {
         let mut portions = Vec::new();
         loop {
-            let queued = self.links[&key]
-                .there
-                .iter()
-                .map(|send| Remote::decode(LinkVersion::NEWEST, &send.bytes).expect("valid"));
+            let queued = self.links[&key].there.iter().map(|send| Remote::decode(&send.bytes).expect("valid"));
             let portion: Vec<_> = queued.collect();
             portion.iter().for_each(|_| self.carry(key, true));
             portions.push(portion);
@@ -301,7 +298,7 @@ fn digests_of_another_length_and_buckets_of_another_shard_s_range_are_refused() 
     ];
     for (via, message) in messages {
         let receive = |services: &mut RangeServices, now, _: &TenantCtx| {
-            services.receive_remote(now, via, None, &message.encode(LinkVersion::NEWEST))
+            services.receive_remote(now, via, None, &message.encode())
         };
         assert!(!cluster.call(1, ShardId(0), receive), "{message:?}");
     }

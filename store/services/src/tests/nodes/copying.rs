@@ -92,18 +92,6 @@ fn nobody_waits_for_a_full_copy_and_changes_may_overtake_it() {
 }
 
 #[test]
-fn release_0_4_sends_and_gets_all_routes() {
-    let mut cluster = Cluster::with_routes(3, 20);
-    cluster.part(true);
-    cluster.unsubscribe(0, 0, "t7", None, 7);
-    cluster.subscribe(0, 0, "new", None, 20);
-    cluster.version = LinkVersion::V0_4;
-    cluster.relink();
-    cluster.run_until_idle();
-    assert_eq!(["t7", "t8", "new"].map(|topic| cluster.reached_in_the_end(1, topic).len()), [0, 1, 1]);
-}
-
-#[test]
 fn a_report_outlasts_a_lost_link_and_is_for_all_filters_if_a_subscription_has_not_waited() {
     for is_split in [false, true] {
         let mut cluster = Cluster::with_routes(4, 1);

@@ -11,7 +11,7 @@ use bifro_core::roles::Duties;
 /// Node 1 hears that `leader` leads range 0.
 fn announce(cluster: &mut Cluster, leader: NodeIdx, term: u64) {
     cluster.call(1, ShardId(0), |services, now, _| {
-        let leads = Remote::Leads { range: 0, term }.encode(services.cx.links.version(leader));
+        let leads = Remote::Leads { range: 0, term }.encode();
         services.receive_remote(now, Via::To(leader), None, &leads)
     });
 }
@@ -138,7 +138,7 @@ fn client_ids_registered_after_a_return_are_kept_by_a_shard_that_learns_late_of_
 fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_announced_before() {
     let mut cluster = two_nodes(1);
     come_back_to_the_first_shard(&mut cluster);
-    let announcement = Remote::Leads { range: 0, term: 1 }.encode(LinkVersion::NEWEST);
+    let announcement = Remote::Leads { range: 0, term: 1 }.encode();
     let read = cluster
         .call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
     assert!(read && cluster.nodes[1].shards[0].cluster().are_ranges_led);
@@ -159,7 +159,7 @@ fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails
     cluster.cut((0, 0, 1));
     cluster.notice((0, 0, 1));
     cluster.link((0, 0, 1));
-    let (via, follows) = (Via::From(idx(0), ShardId(0)), Remote::Follows.encode(LinkVersion::NEWEST));
+    let (via, follows) = (Via::From(idx(0), ShardId(0)), Remote::Follows.encode());
     for expected in [[false, false], [false, true], [true, true]] {
         let services = &cluster.nodes[1].shards[0];
         let followed = Some(services.followed_by(idx(0), ShardId(0)));
@@ -184,8 +184,7 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     cluster.run_until_idle();
     let (req, range, conn, client) = (ReqId(1), RangeIdx(0), conn(ShardId(0), 7), client("c"));
     let answer = |cluster: &mut Cluster, announcement, answer: InboxAnswer| {
-        let bytes = Remote::Inbox(answer.to_wire(Caller::of(conn, announcement), Instant::default()))
-            .encode(LinkVersion::NEWEST);
+        let bytes = Remote::Inbox(answer.to_wire(Caller::of(conn, announcement), Instant::default())).encode();
         cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &bytes));
     };
     let push = || InboxAnswer::Push { conn, messages: Vec::new() };

@@ -14,7 +14,6 @@ use bifro_core::ports::{
     Origin, PortError, RetainedMessage, RetainedRest, SubOptions, Subscribed,
 };
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
-use bifro_core::version::LinkVersion;
 use bifro_range::inbox::OwnerRef;
 use bifro_range::retain::{self, Replica};
 use proptest::prelude::*;
@@ -268,7 +267,7 @@ pub(in crate::wire) fn all() -> Vec<RemoteInbox> {
 }
 
 fn carry(message: &RemoteInbox) -> Option<RemoteInbox> {
-    match Remote::decode(LinkVersion::NEWEST, &Remote::Inbox(message.clone()).encode(LinkVersion::NEWEST)) {
+    match Remote::decode(&Remote::Inbox(message.clone()).encode()) {
         Some(Remote::Inbox(message)) => Some(message),
         _ => None,
     }
@@ -370,10 +369,10 @@ fn what_no_client_can_have_subscribed_is_refused() {
 /// length. What matters is that no prefix is taken for the whole, and that none panics.
 #[test]
 fn what_is_cut_short_is_never_taken_for_the_whole() {
-    for (version, message) in LinkVersion::SPOKEN.iter().flat_map(|&it| all().into_iter().map(move |one| (it, one))) {
-        let bytes = Remote::Inbox(message.clone()).encode(version);
+    for message in all() {
+        let bytes = Remote::Inbox(message.clone()).encode();
         for len in 0..bytes.len() {
-            if let Some(Remote::Inbox(part)) = Remote::decode(version, &bytes[..len]) {
+            if let Some(Remote::Inbox(part)) = Remote::decode(&bytes[..len]) {
                 assert_ne!(part, message, "{len} of {} bytes", bytes.len());
                 read(part);
             }
@@ -400,13 +399,13 @@ fn a_record_that_is_cut_short_or_goes_on_is_refused_wherever_it_is() {
 
 proptest! {
     #[test]
-    fn a_flipped_byte_never_panics(which in 0_usize..1_000, at in 0_usize..100_000, flip in 1_u8.., version in prop::sample::select(LinkVersion::SPOKEN)) {
+    fn a_flipped_byte_never_panics(which in 0_usize..1_000, at in 0_usize..100_000, flip in 1_u8..) {
         let mut all = all();
         let message = all.swap_remove(which % all.len());
-        let mut bytes = Remote::Inbox(message).encode(version);
+        let mut bytes = Remote::Inbox(message).encode();
         let at = at % bytes.len();
         bytes[at] ^= flip;
-        if let Some(Remote::Inbox(message)) = Remote::decode(version, &bytes) {
+        if let Some(Remote::Inbox(message)) = Remote::decode(&bytes) {
             // Anything that decodes must encode again consistently.
             if let Some(received) = read(message) {
                 let again = match &received {
