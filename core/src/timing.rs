@@ -68,9 +68,6 @@ pub const CATCH_UP_AWAITED_MAX: Duration = Duration::from_secs(3);
 /// A node that has been synced for this long has surely registered the client ids of all its connections.
 pub const CLIENT_IDS_SYNCED_AFTER: Duration = Duration::from_secs(10);
 
-/// After its start, a node waits this long for the clocks of others before it deletes retained messages as expired.
-pub const CLOCK_DOUBTED_FOR: Duration = Duration::from_secs(600);
-
 /// After a membership change, registrations in the session dict may be on their way to other nodes for this long.
 pub const REGISTRATIONS_MOVED_AFTER: Duration = Duration::from_secs(10);
 

@@ -221,3 +221,7 @@ pub const DELAYED_HELD_PAUSE: Duration = Duration::from_secs(1);
 
 /// Schedules that one call of the timer serves. The others follow in the next call, which is due at once.
 pub const SCHEDULES_SERVED_PER_CALL_MAX: usize = 4;
+
+/// After a start, a retained message that seems expired is hidden but kept for at most this long, because the clock may
+/// be ahead. Meanwhile it counts for the tenant's quota.
+pub const RETAINED_DOUBTED_FOR_MAX: core::time::Duration = core::time::Duration::from_secs(7 * 24 * 3_600);

@@ -6,7 +6,7 @@
 
 use super::{RetainEffect, RetainTable, round_up};
 use crate::key::TenantKey;
-use crate::limits::RETAINED_REDATED_PER_CALL_MAX;
+use crate::limits::{RETAINED_DOUBTED_FOR_MAX, RETAINED_REDATED_PER_CALL_MAX};
 use alloc::vec::Vec;
 use bifro_core::message::MessageView;
 use bifro_core::time::{Calendar, Instant};
@@ -37,20 +37,24 @@ impl RetainTable {
         }
     }
 
-    /// Until then, loaded messages that seem expired are hidden but kept. Other nodes may yet correct the clock, and a
-    /// tombstone would be final.
-    pub const fn doubt_clock(&mut self, until: Instant) {
-        self.doubted_until = until;
+    /// The records were loaded at `now`, by a clock that may be ahead. So a loaded message that seems expired is only
+    /// hidden, until its whole lifetime has passed since then. If the clock is corrected sooner, the message is back.
+    pub const fn doubt_clock(&mut self, now: Instant) {
+        self.loaded_at = Some(now);
     }
 
     /// Moves the deadline of a due message to the end of the doubt. Returns false if there is no doubt about it.
     pub(super) fn postpone_removal(&mut self, now: Instant, key: &TenantKey) -> bool {
-        let entry = self.tenants.get_mut(&key.tenant).and_then(|of| of.topics.get_mut(&key.name));
-        let Some(entry) = entry.filter(|entry| entry.has_loaded_dates && now < self.doubted_until) else {
+        let Some((message, entry)) = self.entry(key.tenant, &key.name) else { return false };
+        let Some((loaded_at, expiry_at)) = self.loaded_at.zip(message.expiry_at()) else { return false };
+        let lifetime = self.calendar.date(expiry_at).since(Instant::from_micros(entry.version.at));
+        let until = round_up(loaded_at + lifetime.min(RETAINED_DOUBTED_FOR_MAX));
+        if !entry.has_loaded_dates || until <= now {
             return false;
-        };
-        entry.deadline = Some(self.doubted_until);
-        self.deadlines.set(self.doubted_until, key.clone());
+        }
+        let entry = self.tenants.get_mut(&key.tenant).and_then(|of| of.topics.get_mut(&key.name));
+        entry.expect("it was just found").deadline = Some(until);
+        self.deadlines.set(until, key.clone());
         true
     }
 

@@ -181,7 +181,7 @@ pub struct RetainTable {
     /// Topics whose records must be rewritten after a clock change.
     redated: Vec<TenantKey>,
     /// See [`RetainTable::doubt_clock`].
-    doubted_until: Instant,
+    loaded_at: Option<Instant>,
     messages: u64,
     bytes: u64,
 }

@@ -175,17 +175,20 @@ fn a_message_expires_when_it_should_whenever_the_clock_was_set() {
 }
 
 #[test]
-fn a_message_that_a_wrong_clock_takes_for_expired_is_kept_while_others_may_correct_that() {
-    let mut driven = Driven::new();
-    driven.set(1, "a", b"x", Some(3600));
-    for is_corrected in [true, false] {
+fn a_message_that_a_wrong_clock_takes_for_expired_is_kept_for_its_lifetime() {
+    const WEEK: u64 = crate::limits::RETAINED_DOUBTED_FOR_MAX.as_secs();
+    const LOADED: u64 = 100 * WEEK;
+    for (lifetime, kept_for, is_corrected) in [(3600, 3600, true), (3600, 3600, false), (2 * WEEK, WEEK, false)] {
+        let mut driven = Driven::new();
+        driven.set(1, "a", b"x", Some(lifetime));
         let mut next = driven.recovered();
-        next.table.doubt_clock(at(7260));
-        assert_eq!((next.expire(7200), next.table.next_timeout()), (0, Some(at(7260))));
+        next.table.doubt_clock(at(LOADED));
+        assert_eq!([LOADED, LOADED + kept_for - 60].map(|now| next.expire(now)), [0, 0]);
         if is_corrected {
-            next.table.set_calendar(Calendar::ahead_by(-7_200_000_000));
+            next.table.set_calendar(Calendar::ahead_by(-1_000_000 * (LOADED + kept_for) as i64));
         }
-        assert_eq!((next.expire(7260), next.table.messages()), if is_corrected { (0, 1) } else { (1, 0) });
+        let left = (next.expire(LOADED + kept_for + 60), next.table.messages());
+        assert_eq!(left, if is_corrected { (0, 1) } else { (1, 0) });
     }
 }
 

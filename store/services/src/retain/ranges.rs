@@ -119,8 +119,8 @@ impl RetainService {
         Ok(())
     }
 
-    pub(crate) fn doubt_clock(&mut self, until: Instant) {
-        self.ranges.change_all(|table| table.doubt_clock(until));
+    pub(crate) fn doubt_clock(&mut self, now: Instant) {
+        self.ranges.change_all(|table| table.doubt_clock(now));
     }
 
     pub(crate) fn set_calendar(&mut self, calendar: Calendar) {

@@ -20,7 +20,6 @@ use bifro_core::nodes::{Member, Nodes};
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
-use bifro_core::timing::CLOCK_DOUBTED_FOR;
 use bifro_genesis::ClusterGenesis;
 use bifro_raft::Membership;
 use bifro_range::inbox::SESSION_KEYS;
@@ -100,6 +99,7 @@ impl RangeServices {
             services.retain.load(&services.cx, &host, range, tenant)?;
             services.inbox.load(&services.cx, &host, now, range, tenant)?;
         }
+        services.retain.doubt_clock(now);
         services.cx.host = Some(host);
         services.blobs.start(&services.cx, now);
         Ok(services)
@@ -134,7 +134,7 @@ impl RangeServices {
         for range in layout.local_ranges() {
             services.retain.load(&services.cx, &host, range, &*tenant)?;
         }
-        services.retain.doubt_clock(now + CLOCK_DOUBTED_FOR);
+        services.retain.doubt_clock(now);
         services.cx.host = Some(host);
         services.blobs.start(&services.cx, now);
         services.follow_leaders(tenant, fatal, node.cells());
