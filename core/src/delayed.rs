@@ -45,6 +45,8 @@ pub enum DelayError {
     NoTopic,
     /// `TOPIC` begins with [`PREFIX`] too.
     Nested,
+    /// The node and its cluster store nothing.
+    NoDisk,
 }
 
 impl DelayError {
@@ -55,6 +57,7 @@ impl DelayError {
             Self::TooLong => "the delay is too long: the limit is 42949669 seconds (497 days), also for a Unix time",
             Self::NoTopic => "no topic follows the delay: write $delayed/SECONDS/TOPIC",
             Self::Nested => "the topic has two delays: write $delayed/ only once",
+            Self::NoDisk => "a delayed message needs a disk: set node.data_dir, and do not make the store volatile",
         }
     }
 }

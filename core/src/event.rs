@@ -181,8 +181,6 @@ events! {
     MqttSessionStart = "mqtt_session_start";
     /// A session ended permanently.
     MqttSessionStop = "mqtt_session_stop";
-    /// A client publishes to `$delayed/`, which is an ordinary topic here.
-    NotDelayed = "not_delayed";
 }
 
 impl EventKind {

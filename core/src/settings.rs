@@ -116,9 +116,6 @@ pub struct TenantSettings {
     pub sender_properties: bool,
     /// Publish a message for `$delayed/N/TOPIC` to `TOPIC` later. Otherwise that is an ordinary topic.
     pub delayed_publish: bool,
-    /// Not a key: nobody has chosen `delayed_publish` since an upgrade has turned it off.
-    #[serde(skip)]
-    pub has_kept_defaults: bool,
     /// Accept filters with wildcards.
     pub wildcard_subscription_enabled: bool,
     /// Accept subscription identifiers.
@@ -236,7 +233,6 @@ impl Default for TenantSettings {
             sparkplug_aware: false,
             sender_properties: false,
             delayed_publish: true,
-            has_kept_defaults: false,
             wildcard_subscription_enabled: true,
             subscription_identifier_enabled: true,
             shared_subscription_enabled: true,

@@ -208,7 +208,7 @@ pub struct Setting {
     pub key: String,
     /// The value in force on the node that answers.
     pub value: Value,
-    /// `api`, `webhook`, `tenant`, `plan`, `tenant_defaults`, `upgrade` or `default`; the first wins.
+    /// `api`, `webhook`, `tenant`, `plan`, `tenant_defaults` or `default`; the first wins.
     pub source: String,
     /// For a quota: the highest use on any node, or the use of all nodes if `quota_scope` is `cluster`.
     #[serde(skip_serializing_if = "Option::is_none")]

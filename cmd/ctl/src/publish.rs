@@ -99,7 +99,7 @@ impl Payload {
 }
 
 pub(crate) const NOT_DELAYED: &str = "the message is not delayed: it has gone to an ordinary topic that begins with \
-                                      $delayed/. A delay needs a disk, a finished upgrade and delayed_publish = true";
+                                      $delayed/. A delay needs delayed_publish = true";
 
 /// Reads the value of `--delay`. In a topic, a longer one would be a date.
 pub(crate) fn delay(text: &str) -> Result<u64, String> {

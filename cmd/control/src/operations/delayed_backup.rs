@@ -50,7 +50,7 @@ pub(super) async fn export_delayed(
 pub(super) async fn restore_delayed(control: &Arc<Control>, messages: Vec<SavedDelayed>) -> Answer<()> {
     if !can_delay(&control.local).await? {
         return Err(Problem::conflict(
-            "the backup has delayed messages, which need a disk and a finished upgrade: see `bifroctl cluster`",
+            "the backup has delayed messages, which need a disk: restore it on a node with node.data_dir",
         ));
     }
     import(control, messages.len(), ImportDelayed(messages)).await

@@ -111,8 +111,8 @@ async fn outgoing(local: &Local, who: &Principal, new: NewMessage, can: &mut Opt
     if parsed.is_some() && can.is_none() {
         *can = Some(can_delay(local).await?);
     }
-    let parsed =
-        parsed.filter(|_| *can == Some(true)).transpose().map_err(|why| Problem::invalid("topic", why.text()))?;
+    let parsed = parsed.map(|parsed| if *can == Some(true) { parsed } else { Err(delayed::DelayError::NoDisk) });
+    let parsed = parsed.transpose().map_err(|why| Problem::invalid("topic", why.text()))?;
     let due_at = parsed.map(|(delay, _)| match delay {
         Delay::For(time) => today.after(time),
         Delay::Until(date) => today.max(Timestamp(date.as_micros() / 1_000)),

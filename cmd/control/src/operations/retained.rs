@@ -1,7 +1,7 @@
 //! Retained messages: list, read, set and delete them. None of that is delivered to subscribers.
 
+use super::Answer;
 use super::messages::prepare;
-use super::{Answer, can_delay};
 use crate::Control;
 use crate::api_keys::Permissions;
 use crate::calls::{Call, Member, Peers};
@@ -77,7 +77,7 @@ pub async fn set_retained(local: Arc<Local>, who: Principal, mut new: NewMessage
     new.retain = true;
     let (client, message) = prepare(&local, &who, new)?;
     let may_delay = || local.policies.policy(&client.tenant).0.delayed_publish;
-    if message.topic().starts_with(bifro_core::delayed::PREFIX) && may_delay() && can_delay(&local).await? {
+    if message.topic().starts_with(bifro_core::delayed::PREFIX) && may_delay() {
         return Err(Problem::invalid("topic", "this route cannot delay a message: publish it with `retain`"));
     }
     if message.payload().is_empty() {

@@ -73,9 +73,8 @@ struct Layers {
     plans: BTreeMap<String, Overrides>,
 }
 
-/// The plan with the defaults of an earlier release that an upgrade has kept. It applies to all tenants, below the
-/// file. No other plan can have this name.
-pub(crate) const KEPT_DEFAULTS: &str = "$upgrade";
+/// Release 0.5 has stored the defaults that its upgrade kept as this plan. They no longer apply.
+const FORMER_DEFAULTS: &str = "$upgrade";
 
 /// A source of settings besides the file.
 #[derive(Clone, Copy, Debug)]
@@ -111,15 +110,6 @@ impl Layers {
     fn planned(&self, tenant: &str) -> impl Iterator<Item = (&String, &Value)> {
         let all = self.plans.get(self.plan_of(tenant)).into_iter().flatten();
         all.filter(move |(key, _)| !self.lines.has(&format!("tenant.{tenant}.{key}")))
-    }
-
-    /// The [kept defaults](KEPT_DEFAULTS) for which a tenant has no other value.
-    fn kept(&self, tenant: &str) -> impl Iterator<Item = (&String, &Value)> {
-        let is_in_file = move |key| {
-            self.lines.has(&format!("tenant.{tenant}.{key}")) || self.lines.has(&format!("tenant_defaults.{key}"))
-        };
-        let all = self.plans.get(KEPT_DEFAULTS).into_iter().flatten();
-        all.filter(move |(key, _)| !is_in_file(*key) && self.override_of(tenant, key).is_none())
     }
 
     fn is_deleting(&self, tenant: &str) -> bool {
@@ -160,18 +150,16 @@ impl Policies {
     /// Takes the settings of a plan. Returns the tenants of which the shards must be told.
     pub(crate) fn set_plan(&self, plan: &str, overrides: Overrides, registry: &TenantRegistry) -> Vec<String> {
         let _updating = lock(&self.updating);
-        match overrides.is_empty() {
+        match overrides.is_empty() || plan == FORMER_DEFAULTS {
             true => self.write().plans.remove(plan),
             false => self.write().plans.insert(plan.to_owned(), overrides),
         };
-        let on_plan = registry.all().into_iter().filter(|tenant| tenant.settings.plan == plan || plan == KEPT_DEFAULTS);
+        let on_plan = registry.all().into_iter().filter(|tenant| tenant.settings.plan == plan);
         on_plan.map(|tenant| tenant.name.to_string()).filter(|name| registry.refresh(name)).collect()
     }
 
     pub fn plans(&self) -> BTreeMap<String, Overrides> {
-        let mut plans = self.read().plans.clone();
-        plans.remove(KEPT_DEFAULTS);
-        plans
+        self.read().plans.clone()
     }
 
     /// The plans that tenants have, but that do not exist.
@@ -256,7 +244,6 @@ impl Policies {
             Some(Override::Plan) => "plan",
             None if layers.lines.has(&format!("tenant.{tenant}.{key}")) => "tenant",
             None if layers.lines.has(&format!("tenant_defaults.{key}")) => "tenant_defaults",
-            None if layers.kept(tenant).any(|(kept, _)| kept == key) => "upgrade",
             None => "default",
         };
         values.iter().map(|(key, value)| (key.clone(), value.clone(), source(key))).collect()
@@ -304,7 +291,7 @@ impl TenantPolicy for Policies {
         let layers = self.read();
         let (settings, quota) = layers.file.policy(tenant);
         let own = layers.fetched.get(tenant).into_iter().chain(layers.set.get(tenant)).flatten();
-        let mut overrides = layers.kept(tenant).chain(layers.planned(tenant)).chain(own).peekable();
+        let mut overrides = layers.planned(tenant).chain(own).peekable();
         if overrides.peek().is_none() {
             return (settings, quota);
         }
@@ -321,7 +308,6 @@ impl TenantPolicy for Policies {
         let (new_settings, new_quota) = nest(all);
         let mut settings = serde_json::from_value(new_settings.into()).unwrap_or(settings);
         settings.suspended |= layers.is_deleting(tenant);
-        settings.has_kept_defaults = layers.kept(tenant).next().is_some();
         settings.session_expiry_min_s = settings.session_expiry_min_s.min(settings.session_expiry_max_s);
         if self.is_clustered {
             settings.payload_bytes_max = settings.payload_bytes_max.min(FORWARDED_PAYLOAD_MAX);
@@ -370,21 +356,11 @@ mod tests {
     }
 
     #[test]
-    fn a_default_that_an_upgrade_has_kept_is_below_all_other_sources() {
+    fn the_defaults_that_0_5_has_kept_do_not_apply() {
         let policies = policies();
         let registry = TenantRegistry::new(policies.clone());
-        registry.intern(&"b".into());
-        let kept = overrides(&json!({ "maximum_qos": 1, "send_maximum": 1 }));
-        assert_eq!(policies.set_plan(KEPT_DEFAULTS, kept, &registry), ["default", "b"]);
-        policies.set("c", overrides(&json!({ "maximum_qos": 2 })), &registry);
-        for (tenant, key, value, source) in [
-            ("a", "maximum_qos", 0, "tenant"),
-            ("b", "maximum_qos", 1, "upgrade"),
-            ("b", "send_maximum", 5, "tenant_defaults"),
-            ("c", "maximum_qos", 2, "api"),
-        ] {
-            assert!(policies.explain(tenant).contains(&(key.to_owned(), value.into(), source)), "{tenant} {key}");
-        }
+        policies.set_plan(FORMER_DEFAULTS, overrides(&json!({ "delayed_publish": false })), &registry);
+        assert!(policies.policy("b").0.delayed_publish);
         assert_eq!(policies.plans(), BTreeMap::new());
     }
 

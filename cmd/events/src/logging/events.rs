@@ -148,7 +148,6 @@ const fn default_level(kind: EventKind) -> LogLevel {
         | E::WillDistError
         | E::PubDistError
         | E::OversizePublish
-        | E::NotDelayed
         | E::MsgRetainedError
         | E::MatchRetainError
         | E::ListenerPaused => LogLevel::Warn,

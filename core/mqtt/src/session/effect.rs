@@ -42,7 +42,10 @@ impl Cx<'_> {
         if !topic.starts_with('$') || !self.tenant.settings.delayed_publish {
             return None;
         }
-        delayed::parse(topic, self.delays?.date(self.now))
+        match self.delays {
+            Some(calendar) => delayed::parse(topic, calendar.date(self.now)),
+            None => topic.starts_with(delayed::PREFIX).then_some(Err(DelayError::NoDisk)),
+        }
     }
 
     /// The topic that a message is for, now or later. Access rules apply to that.

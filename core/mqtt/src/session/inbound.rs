@@ -174,7 +174,7 @@ impl Session {
         }
         let checked = match is_too_large {
             true => Err(Denial::Payload(publish.payload.len())),
-            false => self.check_denial(cx, publish, topic, out),
+            false => self.check_denial(cx, publish, topic),
         };
         if let Err(denial) = checked {
             self.deny(cx, denial, (topic, publish.qos), token, out)?;
@@ -307,13 +307,7 @@ impl Session {
     }
 
     #[inline(always)]
-    fn check_denial(
-        &mut self,
-        cx: &Cx<'_>,
-        publish: &Publish<'_>,
-        topic: &str,
-        out: &mut Outbox<'_>,
-    ) -> Result<(), Denial> {
+    fn check_denial(&mut self, cx: &Cx<'_>, publish: &Publish<'_>, topic: &str) -> Result<(), Denial> {
         let settings = &cx.tenant.settings;
         if publish.properties.payload_is_utf8
             && settings.payload_format_validation
@@ -322,7 +316,7 @@ impl Session {
             return Err(Denial::PayloadFormat); // [MQTT5-3.3.2.3.2]
         }
         let topic = if topic.starts_with('$') { checked_target(cx, topic).map_err(Denial::Delay)? } else { topic };
-        if !self.may_publish(cx, topic, Manner::message(publish.qos, publish.retain), out) {
+        if !self.may_publish(cx, topic, Manner::message(publish.qos, publish.retain)) {
             return Err(Denial::Permission);
         }
         Ok(())
@@ -345,6 +339,10 @@ impl Session {
             Denial::Topic => (Answer::Send(Reason::TOPIC_NAME_INVALID), EventKind::InvalidTopic),
             Denial::Delay(error) => {
                 out.tally.delayed_refused += 1;
+                // MQTT 3 has no negative acknowledgement, and the message will never be sent.
+                if token.is_some() && self.version != Version::V5 {
+                    return Err(Violation::DelayInvalid);
+                }
                 (Answer::BadDelay(error), EventKind::InvalidTopic)
             }
             Denial::Payload(_) | Denial::Packet(_) => (Answer::TooLarge, EventKind::OversizePublish),

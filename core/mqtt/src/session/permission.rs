@@ -4,11 +4,10 @@
 use super::decisions::Decisions;
 use super::exchange::Delivery;
 use super::subscriptions::parse_accepted;
-use super::{Cx, Outbox, Session};
+use super::{Cx, Session};
 use crate::topic::filter_matches;
 use alloc::boxed::Box;
 use bifro_core::client::Client;
-use bifro_core::event::{Event, EventKind};
 use bifro_core::limits::{PERMISSION_CACHE_ENTRIES_MAX, PERMISSION_CACHE_TOPIC_BYTES_MAX};
 use bifro_core::plugin::{Action, Manner, Verdict};
 use hashbrown::HashMap;
@@ -39,11 +38,10 @@ impl PermissionCache {
     /// Lets `read` look up or fill in a verdict. Calls `on_new` for a topic that is not in the cache, so its work
     /// costs later messages nothing.
     #[inline(always)]
-    fn with<T>(&mut self, topic: &str, on_new: impl FnOnce(), read: impl FnOnce(&mut Verdicts) -> T) -> T {
+    fn with<T>(&mut self, topic: &str, read: impl FnOnce(&mut Verdicts) -> T) -> T {
         if let Some(verdicts) = self.get_mut(topic) {
             return read(verdicts);
         }
-        on_new();
         if topic.len() > PERMISSION_CACHE_TOPIC_BYTES_MAX {
             return read(&mut Verdicts::default());
         }
@@ -72,21 +70,20 @@ impl Session {
 
     /// May the client publish to this topic name?
     #[inline(always)]
-    pub(super) fn may_publish(&mut self, cx: &Cx<'_>, topic: &str, manner: Manner<'_>, out: &mut Outbox<'_>) -> bool {
+    pub(super) fn may_publish(&mut self, cx: &Cx<'_>, topic: &str, manner: Manner<'_>) -> bool {
         // An unauthenticated client has no permissions.
         let Some(client) = &self.client else { return false };
         let ask = || cx.authorizer.permits(client, Action::Publish, topic, manner);
         let read =
             |it: &mut Verdicts| *it.publish[manner.qos as usize][usize::from(manner.retain)].get_or_insert_with(ask);
-        self.permissions.get_or_insert_default().with(topic, || warn_if_not_delayed(cx, client, topic, out), read)
-            && !self.is_ruled_out(Action::Publish, topic)
+        self.permissions.get_or_insert_default().with(topic, read) && !self.is_ruled_out(Action::Publish, topic)
     }
 
     /// May the client receive this copy of a message?
     pub(super) fn may_receive(&mut self, cx: &Cx<'_>, topic: &str, delivery: &Delivery<'_>) -> bool {
         let Some(client) = &self.client else { return false };
         let ask = || cx.authorizer.check(client, Action::Subscribe, topic);
-        match self.permissions.get_or_insert_default().with(topic, || (), |it| *it.receive.get_or_insert_with(ask)) {
+        match self.permissions.get_or_insert_default().with(topic, |it| *it.receive.get_or_insert_with(ask)) {
             Verdict::Allowed => true,
             Verdict::Denied => false,
             Verdict::Partly | Verdict::Beyond => self.has_subscription_for(cx, client, topic, delivery),
@@ -110,16 +107,5 @@ impl Session {
         }
         // A message can outlast its subscription.
         !has_source && (is_from_inbox || !delivery.check || permits(own))
-    }
-}
-
-/// A command that should have been delayed must not vanish unnoticed.
-#[cold]
-fn warn_if_not_delayed(cx: &Cx<'_>, client: &Client, topic: &str, out: &mut Outbox<'_>) {
-    let settings = &cx.tenant.settings;
-    if topic.starts_with(bifro_core::delayed::PREFIX) && (settings.delayed_publish || settings.has_kept_defaults) {
-        let detail = "the message is not delayed: that needs node.data_dir. After an upgrade from 0.4, finish it and \
-                      set delayed_publish = true. To keep $delayed/ an ordinary topic, set it to false";
-        out.event(Event::of(EventKind::NotDelayed, Some(client), detail).on(topic));
     }
 }

@@ -40,8 +40,10 @@ violations! {
     WillTopicMalformed: TOPIC_NAME_INVALID, MalformedWillTopic, "the will topic is not a topic name";
     /// The will topic is longer or deeper than allowed.
     WillTopicInvalid: TOPIC_NAME_INVALID, MalformedWillTopic, "the will topic breaks a limit";
-    /// The will topic is not a valid `$delayed/N/TOPIC`.
-    WillDelayInvalid: TOPIC_NAME_INVALID, MalformedWillTopic, "the will topic is not a valid $delayed/SECONDS/TOPIC";
+    /// The will topic is not a valid `$delayed/N/TOPIC`, or nothing can be delayed here.
+    WillDelayInvalid: TOPIC_NAME_INVALID, MalformedWillTopic, "the will cannot be delayed: that needs a valid $delayed/SECONDS/TOPIC, and a node with a disk";
+    /// The same for a publish of MQTT 3.
+    DelayInvalid: TOPIC_NAME_INVALID, InvalidTopic, "the message cannot be delayed: that needs a valid $delayed/SECONDS/TOPIC, and a node with a disk";
     /// Larger than the setting allows.
     WillTooLarge: PACKET_TOO_LARGE, ResourceThrottled, "the will payload is too large";
     /// [MQTT5-3.2.2-12]

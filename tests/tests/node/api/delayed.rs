@@ -7,7 +7,7 @@ use bifro_mqtt::packet::Packet;
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device};
-use bifro_tests::release::{released, upgraded_from};
+use bifro_tests::release::{Release, released};
 use bifro_tests::{Broker, Client, ConnectOptions};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -96,7 +96,7 @@ fn a_wrong_delay_is_refused_with_its_reason_and_never_sent() {
         assert!(String::from_utf8_lossy(answer.bytes()).contains(why), "{topic}: {answer:?}");
         assert!(api.ctl(&["publish", "-t", &topic, "-m", ""], 1).contains(why), "{topic}");
     }
-    Client::connect(broker.tcp(), V311, "old").publish_acked("$delayed/soon/a", b"");
+    assert_closes(&broker, "$delayed/soon/a");
     broker.wait_for_metric("bifro_delayed_refused_total", |refused| refused == 7.0);
     let will = Some(("$delayed/soon/a".to_owned(), Vec::new(), QoS::AtMostOnce, false, Vec::new()));
     let refusal = Client::open(broker.tcp(), V5).login(&ConnectOptions { will, ..ConnectOptions::new(V5, "will") });
@@ -339,23 +339,32 @@ fn the_setting_keeps_such_topics_ordinary() {
     assert!(!is_ordinary(&broker));
     publish_later(&broker, 0);
     assert_eq!(waiting(&api, &json!({})), ["nobody"]);
-    assert!(!broker.log_lines().concat().contains("not delayed"));
+}
+
+/// A client with MQTT 3 gets no acknowledgement.
+fn assert_closes(broker: &Broker, topic: &str) {
+    let mut old = Client::connect(broker.tcp(), V311, "old");
+    old.publish(topic, b"", QoS::AtLeastOnce, false);
+    assert!(matches!(old.recv_within(bifro_tests::PATIENCE), Some(None)), "the connection ends");
 }
 
 #[test]
-fn an_upgrade_keeps_such_topics_ordinary_until_the_setting_is_chosen() {
-    let Some(before) = released() else { return };
-    let broker = upgraded_from(&before, Broker::start(2, ""));
+fn a_volatile_node_refuses_what_it_cannot_delay() {
+    let (broker, topic) = (Broker::start(1, "[store]\ndurability = 'volatile'\n"), "$delayed/1/lamp");
+    assert_eq!(Client::connect(broker.tcp(), V5, "new").publish_acked(topic, b""), Reason::TOPIC_NAME_INVALID);
+    assert_closes(&broker, topic);
+    let will = Some((topic.to_owned(), Vec::new(), QoS::AtMostOnce, false, Vec::new()));
+    let refusal = Client::open(broker.tcp(), V5).login(&ConnectOptions { will, ..ConnectOptions::new(V5, "will") });
+    assert_eq!(refusal.err(), Some(Reason::TOPIC_NAME_INVALID));
+    assert!(Api::of(&broker).ctl(&["publish", "--delay", "5", "-t", "lamp", "-m", ""], 1).contains("needs a disk"));
+}
+
+#[test]
+fn messages_are_delayed_although_an_earlier_upgrade_has_turned_that_off() {
+    let Some((oldest, previous)) = Release::V0_4.broker().zip(released()) else { return };
+    let config = "[[listener]]\nprotocol = 'tcp'\nbind = '127.0.0.1:0'\n";
+    let broker = Broker::begin_as(&oldest, 1, config, &[]).until_ready().stop().restart_as(&previous);
+    Api::of(&broker).ok("POST /nodes/finish-upgrade", &json!({}));
     assert!(is_ordinary(&broker));
-    assert!(Api::of(&broker).ctl(&["cluster", "finish-upgrade"], 0).contains("delayed_publish = true"));
-    assert!(is_ordinary(&broker));
-    let broker = broker.crash().restart();
-    assert!(is_ordinary(&broker));
-    let line = broker.wait_for_log("the warning", |line| line.contains("not delayed"));
-    assert!(["WARN", "sender", "$delayed/0/lamp"].iter().all(|word| line.contains(word)), "{line}");
-    Api::of(&broker).ctl(&["tenants", "set", "default", "delayed_publish=true"], 0);
-    assert!(!is_ordinary(&broker));
-    let new = Broker::start(1, "");
-    Api::of(&new).ctl(&["cluster", "finish-upgrade"], 0);
-    assert!(!is_ordinary(&new));
+    assert!(!is_ordinary(&broker.stop().restart()));
 }
