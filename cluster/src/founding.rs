@@ -39,8 +39,6 @@ pub struct Founding {
     pub keep: Keep,
     /// The node has never met a peer. If its cluster conflicts with a seed's, it refuses to start.
     pub is_newcomer: bool,
-    /// See [`Config::waits_for_all`].
-    pub waits_for_all: bool,
     /// The start will raise the format of the data directory. So the node refuses to start beside a peer that is too
     /// old for it, while it can still go back to that peer's release.
     pub has_older_format: bool,
@@ -95,7 +93,6 @@ pub(crate) struct Founder {
     keep: Keep,
     /// See [`Founding::is_newcomer`].
     is_newcomer: bool,
-    waits_for_all: bool,
     /// Receives the outcome. `None` once it is sent.
     done: Option<oneshot::Sender<Outcome>>,
     askers: HashMap<u64, oneshot::Sender<Reply>>,
@@ -124,7 +121,7 @@ impl Founder {
         };
         let clock = Clock::start();
         let machine = bifro_genesis::Founding::new(
-            Config { listen, waits_for_all: founding.waits_for_all, ..Config::default() },
+            Config { listen, ..Config::default() },
             at.id,
             founding.ledger,
             names.len(),
@@ -143,7 +140,6 @@ impl Founder {
             links,
             keep: founding.keep,
             is_newcomer: founding.is_newcomer,
-            waits_for_all: founding.waits_for_all,
             done: Some(done),
             askers: HashMap::new(),
             asked: 0,
@@ -303,18 +299,13 @@ impl Founder {
         let missing = missing.iter().map(|&seat| self.seeds[seat].why_missing());
         let without_vote = without_vote.iter().map(|&seat| self.seeds[seat].why_without_vote());
         let missing = missing.chain(without_vote).collect::<Vec<_>>().join(", ");
-        let needed = seeds / 2 + 1;
         let text = if missing.is_empty() {
             format!("all {seeds} seeds answer, and have not yet agreed on the new cluster")
-        } else if is_seed && self.waits_for_all {
-            format!(
-                "waiting for all seeds before it creates a cluster: heard {reachable} of {seeds}; not heard: \
-                 {missing}; start them, or set cluster.wait_for_all_seeds = false if they hold no data"
-            )
         } else if is_seed {
             format!(
-                "waiting for a majority of the seeds to create the cluster: heard {reachable} of {seeds}, {needed} \
-                 are needed; not heard: {missing}; start them, or check that UDP reaches them"
+                "waiting for all seeds before it creates a cluster, because a silent seed may have its data: heard \
+                 {reachable} of {seeds}; not heard: {missing}; start them, check that UDP reaches them, or remove \
+                 them from cluster.seeds on all nodes"
             )
         } else {
             format!(

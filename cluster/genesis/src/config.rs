@@ -11,8 +11,6 @@ pub struct Config {
     pub freshness: Duration,
     /// How long a node waits after its start before it proposes. See [`crate::Founding::adopt`].
     pub listen: Duration,
-    /// A node proposes only while all seeds answer. A silent one may have a cluster that the others have forgotten.
-    pub waits_for_all: bool,
     /// The maximum random delay before a proposal, so that nodes do not all propose at once.
     pub spread: Duration,
     /// How long a proposer waits for promises beyond a majority. Every seed that promises becomes a founder.
@@ -31,7 +29,6 @@ impl Default for Config {
             ask_interval: Duration::from_millis(400),
             freshness: Duration::from_secs(3),
             listen: Duration::ZERO,
-            waits_for_all: false,
             spread: Duration::from_millis(200),
             gather: Duration::from_secs(1),
             phase_timeout: Duration::from_secs(2),

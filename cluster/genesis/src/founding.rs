@@ -71,7 +71,7 @@ enum Phase {
     Asking {
         /// No proposal before this.
         not_before: Instant,
-        /// When to propose. Set while a majority is reachable.
+        /// When to propose. Set while all seeds answer.
         propose_at: Option<Instant>,
     },
     Preparing {
@@ -375,11 +375,11 @@ impl Founding {
         }
     }
 
-    /// Starts a proposal when a majority is reachable.
+    /// Starts a proposal when all seeds answer. A silent one may have a cluster that the others have forgotten.
     fn maybe_prepare(&mut self, now: Instant) {
         let Phase::Asking { not_before, propose_at } = self.phase else { return };
         let present = self.seats.present(self.me, now, self.config.freshness);
-        let lacks_seed = self.config.waits_for_all && !self.waiting(now).missing.is_empty();
+        let lacks_seed = !self.waiting(now).missing.is_empty();
         if !self.seats.contains_me() || !present.is_majority() || lacks_seed {
             self.phase = Phase::Asking { not_before, propose_at: None };
             return;

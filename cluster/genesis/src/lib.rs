@@ -5,7 +5,7 @@
 //! create two clusters. A proposer may crash at any point: the next one finds any value that may have been decided.
 //!
 //! ```text
-//! Asking ── this node is a seed, and a majority is reachable and undecided ──► Preparing
+//! Asking ── this node is a seed, and all seeds answer and are undecided ─────► Preparing
 //! Preparing ── all have promised, or a majority has and `gather` is over ────► Accepting
 //! Accepting ── a majority has accepted ──────────────────────────────────────► Established
 //! Preparing, Accepting ── higher ballot, or timeout ─────────────────────────► Asking

@@ -42,6 +42,13 @@ pub fn set_aside(path: &Path) -> io::Result<()> {
     if path.exists() { std::fs::rename(path, name(number)) } else { Ok(()) }
 }
 
+/// Makes the directory `NAME-N` in `dir`, with the first number that is free.
+pub fn new_subdirectory(dir: &Path, name: &str) -> io::Result<PathBuf> {
+    let mut paths = (1..=u32::MAX).map(|number| dir.join(format!("{name}-{number}")));
+    let path = paths.find(|path| !path.exists()).ok_or(ErrorKind::AlreadyExists)?;
+    std::fs::create_dir(&path).map(|()| path)
+}
+
 /// Opens a file so that reads come from the disk. The kernel's cache would hide damage until the next boot.
 pub fn open_uncached(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;

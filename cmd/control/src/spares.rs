@@ -146,9 +146,7 @@ pub fn raise_format(dir: &Path, format: &data_dir::Format, number: u32) -> io::R
 
 /// Moves the identity and its replicas into a new subdirectory, which it returns. Keys and users stay.
 pub(crate) fn give_up_identity(dir: &Path, lost: &Pair) -> io::Result<PathBuf> {
-    let mut names = (1..=u32::MAX).map(|number| dir.join(format!("former-node-{number}")));
-    let former = names.find(|path| !path.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
-    std::fs::create_dir(&former)?;
+    let former = disk::new_subdirectory(dir, "former-node")?;
     // Until the end, the lost file exists and is damaged. So a node cannot start from half of the move.
     std::fs::OpenOptions::new().create(true).append(true).open(&lost.path)?;
     let spares = FILES[1..].iter().map(|name| format!("{name}.{}", identity::SPARE));

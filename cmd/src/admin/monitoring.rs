@@ -75,8 +75,7 @@ async fn foundedz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
             (
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!(
-                    "waits for its cluster: a majority of the seeds {seeds} must be running, or all with \
-                     cluster.wait_for_all_seeds\n"
+                    "waits for its cluster: all of the seeds {seeds} must be running, or one that has the cluster\n"
                 ),
             )
         }

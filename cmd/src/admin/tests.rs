@@ -147,8 +147,7 @@ fn readiness_follows_the_phase() {
     let state = AdminState { seeds: Some(vec!["a:1".to_owned(), "b:2".to_owned()]), ..state() };
     let readiness = Arc::clone(&state.readiness);
     let admin = endpoint(state);
-    let waits = "waits for its cluster: a majority of the seeds a:1, b:2 must be running, or all with \
-                 cluster.wait_for_all_seeds\n";
+    let waits = "waits for its cluster: all of the seeds a:1, b:2 must be running, or one that has the cluster\n";
     assert_eq!(get(&admin, "/foundedz"), ("503".to_owned(), waits.to_owned()));
     assert_eq!(get(&admin, "/readyz").0, "503");
     let (status, told) = get(&admin, "/cluster");

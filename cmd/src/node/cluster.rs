@@ -3,15 +3,18 @@
 use super::StartError;
 use super::address::advertised;
 use super::listeners::once_free;
-use super::storage::Storage;
+use super::restart;
+use super::storage::{Storage, was_member};
 use super::watcher::Watcher;
 use bifro_access::auth::LoadError;
 use bifro_broker::Command;
 use bifro_cluster::identity::Identity;
 use bifro_cluster::{CallHandler, Certificates, Entrance, Founding, Place, Secret, Settings, ShardPorts, Underlay};
 use bifro_config::{Loaded, PLACE_BYTES_MAX};
+use bifro_control::Control;
 use bifro_control::cells::warn;
 use bifro_control::cells::{ClusterCell, ShardBeat, ShardsCell, now_s};
+use bifro_control::files::set_records_aside;
 use bifro_core::config::{ClusterConfig, NodeConfig, StoreConfig};
 use bifro_core::ids::{ClusterId, NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -178,13 +181,17 @@ impl Member {
 
     /// Waits without a timeout until the cluster is known, and checks that no other process has this node's identity.
     /// `None` if the node and its seeds are volatile.
-    pub(super) fn found(&mut self) -> Result<Option<ClusterGenesis>, StartError> {
+    pub(super) fn found(&mut self, loaded: &Loaded, control: &Control) -> Result<Option<ClusterGenesis>, StartError> {
         let known = self.entrance.wait()?;
         self.entrance.claim()?;
+        let is_founder = known.as_ref().is_none_or(|genesis| genesis.founders.contains(&self.hello.node));
+        if !is_founder && !was_member(loaded) {
+            leave_own_records(control)?;
+        }
         self.identity.begin()?;
         if let Some(genesis) = &known {
             self.hello.cluster = Some(genesis.cluster);
-            if self.is_new && genesis.founders.contains(&self.hello.node) {
+            if self.is_new && is_founder {
                 self.founders.clone_from(&genesis.founders);
             }
             self.links.iter_mut().for_each(|links| links.set_cluster(genesis.cluster));
@@ -249,6 +256,20 @@ impl Member {
     }
 }
 
+/// Restarts without the records of a node that has run alone, if it has any.
+fn leave_own_records(control: &Control) -> Result<(), StartError> {
+    let refuse = |error| StartError::DataDir(format!("the records of this node cannot be set aside: {error}"));
+    if let Some(aside) = set_records_aside(control).map_err(refuse)? {
+        tracing::warn!(
+            "this node joins a cluster, and takes the cluster's keys, users, rules, bans, settings and connectors. \
+             Its own are kept in {}. It restarts now",
+            aside.display()
+        );
+        restart::now();
+    }
+    Ok(())
+}
+
 /// This node's proposal and stored state for founding the cluster.
 fn founding(dir: &NodeDir, ranges: u16, identity: &Identity, config: &ClusterConfig) -> Result<Founding, StartError> {
     let draft = Draft { cluster: ClusterId(random()?.max(1)), seed: random()?, ranges };
@@ -262,7 +283,6 @@ fn founding(dir: &NodeDir, ranges: u16, identity: &Identity, config: &ClusterCon
         is_newcomer: peers.is_empty(),
         has_older_format: dir.format().number() < START_FORMAT,
         start: identity.starts(),
-        waits_for_all: config.wait_for_all_seeds,
         detection: timings(config).detection(peers.len() + 1),
         peers,
     })

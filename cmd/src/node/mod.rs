@@ -145,7 +145,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
     let admin = admin::start_with(&loaded.config.admin, state.clone(), control.clone())?;
     let notifier = Notifier::start(metrics, beats)?;
-    let (storage, mut member) = found(&loaded, shards, clock, &notifier, readiness)?;
+    let (storage, mut member) = found(&loaded, &control, shards, clock, &notifier, readiness)?;
     control.attach_storage(storage.cells());
     let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
     let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
@@ -250,6 +250,7 @@ fn admin_state(
 /// Waits until the cluster is known, unless the node is standalone, and opens the storage.
 fn found(
     loaded: &Loaded,
+    control: &Control,
     shards: u16,
     clock: Clock,
     notifier: &Notifier,
@@ -260,7 +261,7 @@ fn found(
     let known = match &mut member {
         Some(member) => {
             notifier.starting("waiting for the cluster's seeds");
-            member.found()?
+            member.found(loaded, control)?
         }
         None => dir.as_ref().map(|dir| dir.alone(loaded.config.store.ranges)).transpose()?,
     };

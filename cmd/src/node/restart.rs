@@ -1,8 +1,9 @@
-//! Starts the program again in the same process, because damage is repaired only before the storage opens. To the
+//! Starts the program again in the same process, for changes that are possible only before the files are open. To the
 //! cluster this is a crash and a start. It needs no supervisor.
 
 use bifro_store::fatal::Fatal;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -19,12 +20,7 @@ pub(super) fn on_damage() -> io::Result<Fatal> {
     std::thread::Builder::new().name("restart".to_owned()).spawn(move || {
         let Ok(what) = receiver.recv() else { return };
         tracing::error!("{what}; this node restarts, and repairs its data from the other nodes");
-        std::thread::sleep(LOG_DELAY);
-        close_files_on_exec();
-        let error =
-            program.map_or_else(|error| error, |program| Command::new(program).args(env::args_os().skip(1)).exec());
-        eprintln!("fatal: the node cannot restart itself ({error}): start it again");
-        std::process::exit(1)
+        run_again(program)
     })?;
     Ok(Arc::new(move |what| {
         if sender.send(what.to_owned()).is_ok() {
@@ -33,6 +29,19 @@ pub(super) fn on_damage() -> io::Result<Fatal> {
             }
         }
     }))
+}
+
+/// Restarts at once. Call this on the main thread.
+pub(super) fn now() -> ! {
+    run_again(env::current_exe())
+}
+
+fn run_again(program: io::Result<PathBuf>) -> ! {
+    std::thread::sleep(LOG_DELAY);
+    close_files_on_exec();
+    let error = program.map_or_else(|error| error, |program| Command::new(program).args(env::args_os().skip(1)).exec());
+    eprintln!("fatal: the node cannot restart itself ({error}): start it again");
+    std::process::exit(1)
 }
 
 /// The engine of the log opens its files without this flag.

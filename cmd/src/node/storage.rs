@@ -272,7 +272,7 @@ pub(super) fn directory(loaded: &Loaded) -> Result<Option<NodeDir>, StartError> 
 }
 
 /// Whether the node has run with `[cluster]`.
-fn was_member(loaded: &Loaded) -> bool {
+pub(super) fn was_member(loaded: &Loaded) -> bool {
     Path::new(&loaded.config.node.data_dir).join(identity::FILE).exists()
 }
 

@@ -21,8 +21,6 @@ pub struct ClusterConfig {
     pub advertise: Option<String>,
     /// Nodes to contact in order to join, `host:port`.
     pub seeds: Vec<String>,
-    /// Create a cluster only when all seeds answer.
-    pub wait_for_all_seeds: bool,
     /// File with the cluster's shared secret.
     pub secret_file: Option<String>,
     /// File with one more secret that other nodes may prove.
@@ -74,7 +72,6 @@ impl Default for ClusterConfig {
             bind: SocketAddr::new(LOOPBACK, 7946),
             advertise: None,
             seeds: Vec::new(),
-            wait_for_all_seeds: false,
             secret_file: None,
             accepted_secret_file: None,
             zone: None,

@@ -6,10 +6,12 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_core::timing::PLACEMENT_INTERVAL;
 use bifro_mqtt::packet::Packet;
+use bifro_tests::api::Api;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::{SECRET, begin, cluster, cluster_id, free_address, id, node, page, table, wait_for};
 use bifro_tests::process::Crashed;
 use bifro_tests::{Broker, until};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -40,22 +42,23 @@ fn assert_one_cluster(nodes: &[Broker]) -> String {
 }
 
 #[test]
-fn the_first_of_three_seeds_waits_the_second_makes_the_cluster_and_the_third_joins() {
+fn seeds_wait_for_each_other_and_a_later_node_joins() {
     let seeds = three();
     let first = begin(seeds[0], &seeds, "", SECRET);
     first.wait_for_log("whom it waits for", |line| {
-        line.contains("waiting for a majority of the seeds to create the cluster: heard 1 of 3")
+        line.contains("waiting for all seeds")
+            && line.contains("heard 1 of 3")
             && line.contains(&seeds[1].to_string())
             && line.contains(&seeds[2].to_string())
     });
     assert!(!first.log_lines().iter().any(|line| line.contains("\"ready\"")), "it serves nobody");
-    let second = begin(seeds[1], &seeds, "", SECRET).until_ready();
-    let first = first.until_ready();
+    let second = begin(seeds[1], &seeds, "", SECRET);
     let third = node(seeds[2], &seeds, "", SECRET);
+    let [first, second] = [first, second].map(Broker::until_ready);
     let stranger = node(free_address(), &seeds, "", SECRET);
     let nodes = [first, second, third, stranger];
     assert_one_cluster(&nodes);
-    assert_eq!(field(&nodes[0].dir, "CLUSTER", "founders").split(' ').count(), 2);
+    assert_eq!(field(&nodes[0].dir, "CLUSTER", "founders").split(' ').count(), 3);
     assert!(nodes.iter().all(|node| !node.dir.join("data/GENESIS").exists()));
 }
 
@@ -63,7 +66,7 @@ fn the_first_of_three_seeds_waits_the_second_makes_the_cluster_and_the_third_joi
 fn a_node_that_waits_for_others_ends_in_order_when_it_is_told_to() {
     let seeds = three();
     let waiting = begin(seeds[0], &seeds, "", SECRET);
-    waiting.wait_for_log("that it waits", |line| line.contains("waiting for a majority of the seeds"));
+    waiting.wait_for_log("that it waits", |line| line.contains("waiting for all seeds"));
     assert_eq!(waiting.terminate().code(), Some(0));
     let outside = begin(free_address(), &seeds, "", SECRET);
     outside.wait_for_log("that it waits", |line| line.contains("no known address of a seed belongs to this node"));
@@ -84,18 +87,17 @@ fn three_seeds_that_start_together_are_its_founders_and_killed_and_started_in_an
     assert_eq!(assert_one_cluster(&nodes), made);
 }
 
-/// Whoever is the founder: one of three is killed at some moment of the start, and the other two go on.
+/// Whoever is the founder: one of three is killed at some moment of the start, and starts again.
 #[test]
-fn a_seed_killed_while_the_cluster_is_made_keeps_it_from_nobody() {
+fn a_seed_killed_while_the_cluster_is_made_causes_no_second_cluster() {
     for (round, delay_ms) in [40, 1_550, 1_650, 1_750, 1_900, 2_200].into_iter().enumerate() {
         let seeds = three();
         let mut nodes: Vec<Broker> = seeds.iter().map(|&bind| begin(bind, &seeds, "", SECRET)).collect();
         let killed = nodes.remove(round % 3);
         std::thread::sleep(Duration::from_millis(delay_ms));
         let crashed = killed.crash();
-        let mut nodes: Vec<Broker> = nodes.into_iter().map(Broker::until_ready).collect();
-        nodes.push(crashed.restart());
-        assert_one_cluster(&nodes);
+        nodes.push(crashed.begin_again());
+        assert_one_cluster(&Vec::from_iter(nodes.into_iter().map(Broker::until_ready)));
     }
 }
 
@@ -154,6 +156,24 @@ fn nodes_that_have_run_alone_and_store_nothing_form_a_cluster_with_one_that_has_
         let nodes: Vec<Broker> = nodes.into_iter().map(Broker::until_ready).collect();
         assert_eq!(assert_one_cluster(&nodes) == before, has_data);
         nodes[2].wait_for_metric("bifro_retained_messages", |messages| messages == f64::from(u8::from(has_data)));
+    }
+}
+
+#[test]
+fn a_node_that_has_run_alone_brings_no_keys_or_users_into_a_cluster() {
+    let (member, alone) = (node(free_address(), &[], "", SECRET), Broker::start(1, ""));
+    Api::of(&member).ok("POST /users", &json!({ "user": "member", "password": "a password of the cluster" }));
+    Api::of(&alone).ok("POST /users", &json!({ "user": "trial", "password": "a password for a trial" }));
+    let _with_key = Api::of(&alone).with_new_key("trial", "admin", None);
+    let joined = brought_along(alone.stop(), free_address(), &[member.address("cluster")]).until_ready();
+    for api in [&joined, &member].map(Api::of) {
+        api.until("GET /users", &json!({}), |page| page.to_string().contains("member"));
+        assert_eq!(api.column("/users", &json!({}), "/user"), ["member"]);
+        assert!(api.list("/keys", &json!({})).is_empty());
+    }
+    for file in ["admin.jsonl", "accounts.jsonl"] {
+        let held = std::fs::read_to_string(joined.dir.join("data/before-joining-1").join(file));
+        assert!(held.expect("it is held").contains("trial"), "{file}");
     }
 }
 

@@ -176,9 +176,9 @@ fn a_secret_that_is_missing_or_short_is_told_before_anything_runs() {
 }
 
 #[test]
-fn seeds_that_have_lost_their_disks_can_wait_for_the_last_one() {
+fn seeds_that_have_lost_their_disks_wait_for_the_last_one() {
     let seeds = [(); 3].map(|()| free_address());
-    let empty = |at: usize| begin(seeds[at], &seeds, "wait_for_all_seeds = true\n", SECRET);
+    let empty = |at: usize| begin(seeds[at], &seeds, "", SECRET);
     let nodes = [0, 1, 2].map(empty).map(Broker::until_ready);
     let cluster = cluster_id(&nodes[2]);
     let [_, _, last] = nodes.map(Broker::crash);

@@ -1,7 +1,6 @@
 //! Safety under every fault at once; liveness when they end.
 
 use super::world::{Faults, World};
-use alloc::vec::Vec;
 use core::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -49,16 +48,12 @@ fn equal_seeds_give_equal_traces() {
 }
 
 #[test]
-fn a_majority_that_lives_decides_without_the_others() {
-    for seed in 0..50 {
-        for (seeds, there) in [(3, 2), (4, 3), (5, 3)] {
-            let mut world = World::new(seed, seeds, seeds);
-            (0..there).for_each(|node| world.start(node));
-            world.run(8 * SECOND);
-            let settled = world.settled();
-            assert_eq!(settled.len(), there, "seed {seed}");
-            assert_eq!(settled[0].founders, (0..there).map(World::id).collect::<Vec<_>>(), "who had a part in it");
-        }
+fn a_majority_decides_nothing_while_a_seed_is_silent() {
+    for (seeds, there) in [(3, 2), (4, 3), (5, 3)] {
+        let mut world = World::new(1, seeds, seeds);
+        (0..there).for_each(|node| world.start(node));
+        world.run(60 * SECOND);
+        assert!(world.nodes.iter().all(|node| node.disk.promised.round == 0), "{there} of {seeds}");
     }
 }
 
@@ -76,7 +71,7 @@ fn halves_without_a_majority_decide_nothing_and_one_thing_when_they_meet() {
     }
 }
 
-/// The founder ends after each of its effects in turn, and stays away.
+/// The founder ends after each of its effects in turn, and returns later.
 #[test]
 fn a_founder_may_end_at_any_step() {
     for seed in 0..20 {
@@ -97,8 +92,6 @@ fn a_founder_may_end_at_any_step() {
             world.crash(founder);
             let at_the_end = world.settled().len() == 3;
             world.run(20 * SECOND);
-            let others = world.nodes.iter().enumerate().filter(|(node, _)| *node != founder);
-            assert!(others.clone().all(|(_, node)| node.settled.is_some()), "seed {seed}, step {steps}");
             world.start(founder);
             world.run(5 * SECOND);
             let settled = world.settled();

@@ -23,7 +23,7 @@ fn three_that_start_together_are_all_founders_and_soon_done() {
 }
 
 #[test]
-fn one_of_three_waits_two_make_the_cluster_and_the_third_joins_it() {
+fn seeds_wait_for_the_last_one_and_name_it() {
     let mut world = World::new(1, 3, 3);
     world.start(2);
     world.run(60 * SECOND);
@@ -34,10 +34,9 @@ fn one_of_three_waits_two_make_the_cluster_and_the_third_joins_it() {
     assert!(world.nodes[2].disk.promised.round == 0, "nothing is proposed to nobody");
     world.start(0);
     world.run(3 * SECOND);
-    assert_eq!(world.settled().len(), 2);
-    assert_eq!(world.settled()[0].founders, [World::id(0), World::id(2)]);
+    assert_eq!(world.nodes[2].machine.as_ref().expect("it runs").waiting(world.now).missing, [1]);
     world.start(1);
-    world.run(SECOND);
+    world.run(3 * SECOND);
     assert_eq!(world.settled().len(), 3);
 }
 

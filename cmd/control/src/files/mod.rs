@@ -13,12 +13,12 @@ use super::Control;
 use super::tasks::spawn;
 use crate::spares;
 use bifro_access::auth::LoadError;
-use bifro_access::disk::SALVAGE;
+use bifro_access::disk::{self, SALVAGE};
 use bifro_access::journal::{Journal, Journaled};
 use bifro_cluster::identity::{self, Identity};
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -97,6 +97,28 @@ impl Files {
             tracing::error!(%error, "the files in {} cannot be checked or repaired: check the disk", dir.display());
         }
     }
+}
+
+/// Moves the records and accounts of a node that is about to join a cluster into a new subdirectory, which it returns.
+/// They would otherwise apply to the whole cluster. Returns `None` if the node has none.
+///
+/// The process still has them in memory, so it must start again.
+///
+/// # Errors
+/// If a file cannot be moved.
+pub fn set_records_aside(control: &Control) -> io::Result<Option<PathBuf>> {
+    let has_records = control.directory.len() > 0 || control.accounts().snapshot().len() > 0;
+    let Some(dir) = control.data_dir.as_deref().filter(|_| has_records) else { return Ok(None) };
+    let aside = disk::new_subdirectory(dir, "before-joining")?;
+    // The markers go first. A marker without its journal means damage.
+    for name in ["admin.jsonl.exists", "accounts.jsonl.exists", "admin.jsonl", "accounts.jsonl"] {
+        if dir.join(name).exists() {
+            std::fs::rename(dir.join(name), aside.join(name))?;
+            disk::sync_name(&aside.join(name))?;
+            disk::sync_name(&aside)?;
+        }
+    }
+    Ok(Some(aside))
 }
 
 /// One step of the check.

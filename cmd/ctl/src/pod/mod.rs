@@ -138,15 +138,11 @@ fn run(arguments: &[String]) -> Result<CtlError, CtlError> {
     let mut broker = process::Command::new("bifro-uring");
     // The chart leaves POD_SEEDS out if the user has named the seeds.
     if let Some(most) = env::var("POD_SEEDS").ok().and_then(|most| most.parse::<u32>().ok()) {
-        let (pod, lines) = (Pod::this()?, load_config(Path::new(CONFIG))?.lines);
+        let pod = Pod::this()?;
         if env::var_os("BIFRO_CLUSTER__SEEDS").is_none() {
             let seeds = seeds::of(pod.ordinal, most.min(replicas_of_chart()?), |other| resolves(&pod.host(other)));
             let seeds = Vec::from_iter(seeds.map(|seed| format!("{}:7946", pod.host(seed))));
             broker.env("BIFRO_CLUSTER__SEEDS", serde_json::json!(seeds).to_string());
-        }
-        // The one pod that is late may be the only one that still has its volume.
-        if !lines.has("cluster.wait_for_all_seeds") {
-            broker.env("BIFRO_CLUSTER__WAIT_FOR_ALL_SEEDS", "true");
         }
     }
     let error = broker.args(["--config", CONFIG]).args(arguments).exec();
