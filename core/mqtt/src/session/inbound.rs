@@ -339,10 +339,6 @@ impl Session {
             Denial::Topic => (Answer::Send(Reason::TOPIC_NAME_INVALID), EventKind::InvalidTopic),
             Denial::Delay(error) => {
                 out.tally.delayed_refused += 1;
-                // MQTT 3 has no negative acknowledgement, and the message will never be sent.
-                if token.is_some() && self.version != Version::V5 {
-                    return Err(Violation::DelayInvalid);
-                }
                 (Answer::BadDelay(error), EventKind::InvalidTopic)
             }
             Denial::Payload(_) | Denial::Packet(_) => (Answer::TooLarge, EventKind::OversizePublish),
@@ -369,7 +365,8 @@ impl Session {
                 self.complete(cx, token, Answer::Send(Reason::SUCCESS), out);
                 return Ok(());
             }
-            Denial::Topic | Denial::Delay(_) => Violation::TopicInvalid,
+            Denial::Topic => Violation::TopicInvalid,
+            Denial::Delay(_) => Violation::DelayInvalid,
             Denial::Payload(_) | Denial::Packet(_) => Violation::PayloadTooLarge,
             Denial::PayloadFormat => unreachable!("only MQTT 5 has a payload format"),
         };
