@@ -15,6 +15,7 @@
 #   scripts/cluster.sh heal          everything gets everywhere again
 #   scripts/cluster.sh down          end everything; the data stays until the next `up`
 #
+# If you have made an API key, set BIFROCTL_KEY.
 # Node I: MQTT on 10.77.0.I:1883 and admin on 10.77.0.I:9091, or on loopback MQTT on port 18830+I and admin on 19090+I.
 # Everything is below target/cluster. BIFRO_URING and BIFROCTL name other binaries than those that were built last; BIFRO_CLUSTER names
 # another cluster than "cluster", which needs another BIFRO_CLUSTER_NETWORK than 10.77.0. BIFRO_CLUSTER_SETTINGS are lines that every node.toml has
@@ -40,6 +41,8 @@ admin() { echo "$(address "$1"):$(port "$1" 9091 19090)"; }
 # The shards' links are on the ports that follow.
 underlay() { if in_namespaces; then echo "$(address "$1"):7946"; else echo "127.0.0.1:$((17000 + 100 * $1))"; fi; }
 inside() { local i=$1; shift; if in_namespaces; then ip netns exec "$NAME$i" "$@"; else "$@"; fi; }
+# The cluster as node I sees it. Exit code 5 only says that other nodes are down.
+view() { inside "$1" "$CTL" cluster --admin "$(admin "$1")" || [ $? -eq 5 ]; }
 nodes() { find "$STATE" -maxdepth 1 -name 'n[0-9]*' -printf '%f\n' 2>/dev/null | tr -d n | sort -n; }
 pid() { cat "$STATE/n$1/pid" 2>/dev/null || fail "there is no node $1"; }
 
@@ -118,7 +121,7 @@ launch() {
 await() {
     local i=$1
     for _ in $(seq 200); do
-        if inside "$i" "$CTL" cluster --admin "$(admin "$i")" > /dev/null 2>&1; then
+        if view "$i" > /dev/null 2>&1; then
             node_id "$i" > "$STATE/n$i/id"
             if takes_clients "$i"; then
                 echo "node $i: MQTT $(mqtt "$i"), admin $(admin "$i")"
@@ -167,14 +170,14 @@ up() {
     for i in $(seq "$count"); do await_service "$i"; done
 }
 
-node_id() { inside "$1" "$CTL" cluster --admin "$(admin "$1")" | sed -n 's/^\(n[0-9]*\)\* .*/\1/p'; }
+node_id() { view "$1" | sed -n 's/^\(n[0-9]*\)\* .*/\1/p'; }
 
 # Asks the first other node that answers.
 tell() {
     local wish=$1 i=$2 node
     node=$(cat "$STATE/n$i/id")
     for by in $(nodes); do
-        if [ "$by" != "$i" ] && inside "$by" "$CTL" cluster --admin "$(admin "$by")" > /dev/null 2>&1; then
+        if [ "$by" != "$i" ] && view "$by" > /dev/null 2>&1; then
             inside "$by" "$CTL" node "$wish" "$node" --admin "$(admin "$by")"
             return
         fi
@@ -203,7 +206,7 @@ down() {
 
 case ${1:-} in
     up) up "${2:-3}" "${3:-}" ;;
-    status) for i in $(nodes); do echo "--- node $i"; inside "$i" "$CTL" cluster --admin "$(admin "$i")" || true; done ;;
+    status) for i in $(nodes); do echo "--- node $i"; view "$i" || true; done ;;
     kill) kill -KILL "$(pid "${2:?which node?}")" ;;
     start) launch "${2:?which node?}"; await "$2" ;;
     drain | undrain | remove) tell "$1" "${2:?which node?}" ;;

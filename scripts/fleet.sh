@@ -80,6 +80,11 @@ usage() { sed -n '2,/^set/s/^# \{0,1\}//p' "$SELF"; exit 2; }
 space() { echo "$(basename "$FLEET_STATE")-$1"; }
 hub() { ip netns exec "$(space 0)" "$@"; }
 admin() { echo "$NETWORK.$1:9091"; }
+# The nodes' secret is also their API key, which requests from the hub need.
+key() { cat "$FLEET_STATE/secret"; }
+api() { hub curl -sf --noproxy '*' -m "$1" -H "Authorization: Bearer $(key)" "http://$(admin 1)/api/v1/$2"; }
+# bifroctl by way of node 1. Exit code 5 only says that other nodes are down.
+ask() { BIFROCTL_KEY=$(key) hub "$BINARIES/bifroctl" "$@" --url "$(admin 1)" || [ $? -eq 5 ]; }
 metrics() { hub curl -s --noproxy '*' -m 2 "http://$(admin "$1")/metrics"; }
 nodes() { find "$FLEET_STATE" -maxdepth 1 -name 'n[0-9]*' -printf '%f\n' | tr -d n | sort -n; }
 pid() { cat "$FLEET_STATE/n$1/pid" 2> /dev/null || fail "node $1 does not run"; }
@@ -151,6 +156,7 @@ data_dir = "data"
 pin = false
 [admin]
 bind = "$(admin "$i")"
+key_file = "$FLEET_STATE/secret"
 [cluster]
 bind = "$NETWORK.$i:$CLUSTER_PORT"
 seeds = [$2]
@@ -214,7 +220,7 @@ is_balanced() {
 
 # The term of each range of sessions, as far as the nodes answer.
 read_terms() {
-    hub "$BINARIES/bifroctl" range list --kind inbox --url "$(admin 1)" 2> /dev/null |
+    ask range list --kind inbox 2> /dev/null |
         awk '/^inbox:/ { print $1, $3; found = 1 } END { exit !found }' > "$FLEET_STATE/terms.new"
 }
 
@@ -243,7 +249,7 @@ await_checkpoints() {
     await "the end of the checkpoints" makes_no_checkpoints
 }
 
-ranges() { hub curl -sf --noproxy '*' -m 10 "http://$(admin 1)/ranges"; }
+ranges() { api 10 ranges; }
 note_commits() { ranges | jq -e '[.ranges[] | {(.range): .committed}] | add' > "$FLEET_STATE/commits"; }
 
 # Whether node I has replicas, none is moving, and all have applied what was committed at `note_commits`.
@@ -268,7 +274,7 @@ report_front_end() {
 report_moves() {
     local now=$FLEET_STATE/moves.new before=$FLEET_STATE/moves i
     {
-        hub "$BINARIES/bifroctl" range list --kind inbox --url "$(admin 1)" |
+        ask range list --kind inbox |
             awk -F '[ ,]+' '/^inbox:/ { for (i = 2; i <= NF; i++) if ($i ~ /^n[0-9]+$/) print "replicas", $1 $i, 1 }'
         echo "snapshots all $(cat "$FLEET_STATE"/../node-*.log | grep -c 'a snapshot was installed')"
         for i in $(nodes); do
@@ -285,8 +291,8 @@ report_moves() {
 
 # drain I [OPTION]
 drain() {
-    hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$1")" "${@:2}" \
-        >> "$FLEET_STATE/../node-$1.log" 2>&1
+    BIFROCTL_KEY=$(key) hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain \
+        --url "$(admin "$1")" "${@:2}" >> "$FLEET_STATE/../node-$1.log" 2>&1
 }
 
 # drive EVENT NODE...: the generator calls this. All nodes are hit first, and then waited for.

@@ -141,8 +141,8 @@ pub struct AdminConfig {
     pub hosts: Vec<String>,
     /// Tenants with metrics of their own at most; the others are summed up as `other`.
     pub tenant_metrics_max: u32,
-    /// On `bind`, `/metrics` needs a key for the whole cluster, because it shows the names of tenants.
-    pub metrics_need_key: bool,
+    /// A login may name a tenant that does not exist, even where operators set up all other tenants.
+    pub admit_unknown_tenants: bool,
     /// Seconds without a heartbeat after which a shard is unhealthy. If it cannot be woken for as long again, the
     /// process exits.
     pub stall_s: u32,
@@ -187,7 +187,7 @@ impl Default for AdminConfig {
             monitoring_bind: None,
             hosts: Vec::new(),
             tenant_metrics_max: 100,
-            metrics_need_key: false,
+            admit_unknown_tenants: false,
             stall_s: 10,
             key_file: String::new(),
             sys_interval_s: 10,

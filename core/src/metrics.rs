@@ -204,7 +204,7 @@ metric_cells! {
         dropped_delayed: Counter, "Delayed messages that were dropped when they were due, for example because the permission had ended. The log has the reason.";
         dropped_wills: Counter, "Wills that some receiver has missed: it had no leader, or the permission had ended.";
         dropped_late_wills: Counter, "Retained wills that were dropped, because their topic has got a newer value since their node died.";
-        will_check_timeouts: Counter, "Wills that this node has decided on before it could fetch the revocations that it had missed.";
+        publishes_awaiting_rights: Gauge, "Wills and delayed messages that are due, but wait until this node has fetched the changes of rights that it has missed.";
         dropped_presence: Counter, "Presence events that some receiver has missed, because it had no room or no leader.";
         dropped_handed_back: Counter, "Messages that a member of a shared group has left behind, and no other member has taken.";
         outbox_messages: Gauge, "Messages that wait for a leader or a link.";

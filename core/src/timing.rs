@@ -105,10 +105,6 @@ pub const TAKEN_OVER_WAIT_MAX: Duration = Duration::from_secs(4);
 /// it. This outlasts a failover, and ends before the usual time limit of a CONNECT.
 pub const WILL_AWAITED_MAX: Duration = Duration::from_secs(7);
 
-/// A will waits this long while its node fetches the revocations that it has missed. Then the node decides with what it
-/// knows. This outlasts a call to a silent node, and leaves time to publish the will before a CONNECT stops waiting.
-pub const WILL_HELD_MAX: Duration = WILL_AWAITED_MAX.saturating_sub(Duration::from_secs(1));
-
 /// The note of a numbered message is deleted at this age, if its sender has failed to do so.
 pub const NUMBERS_KEPT_FOR: Duration = Duration::from_secs(30 * 86_400);
 

@@ -158,7 +158,7 @@ end_job() {
     kill -- "-$job" 2> /dev/null
 }
 
-may_lose_a_node() { [[ $(hub "$BINARIES/bifroctl" cluster --url "$(admin 1)") == *"cluster survives any"* ]]; }
+may_lose_a_node() { [[ $(ask cluster 2> /dev/null) == *"cluster survives any"* ]]; }
 
 # cure FAULT [I]
 cure() {
@@ -184,7 +184,7 @@ watch_states() {
     local address state since event page
     local -A known
     while sleep 0.5; do
-        if page=$(hub curl -sf --noproxy '*' -m 5 "http://$(admin 1)/cluster"); then echo "$page"; fi
+        if page=$(api 5 'nodes?loads=false'); then echo "$page"; fi
     done | jq --unbuffered -r '.nodes[] | "\(.address) \(.state // .health) (\(.status))"' |
         while read -r address state; do
             if [ "${known[$address]:-well (alive)}" = "$state" ]; then continue; fi

@@ -60,15 +60,23 @@ class Chart(unittest.TestCase):
             )
         self.assertIn("kind: StatefulSet", rendered)
 
-    def test_a_key_is_generated_only_where_it_is_kept(self) -> None:
-        for flag, is_generated in {
-            "--set=replicas=3": True,
-            "--is-upgrade": False,
-            "--set=cluster.existingSecret=as-with-argo": False,
-            "--set=apiKey.create=false": False,
-            "--set=config.admin.key_file=/own": False,
-        }.items():
-            self.assertEqual("/etc/bifro-uring/admin/key" in helm(flag).stdout, is_generated, flag)
+    def test_the_hooks_always_have_a_key(self) -> None:
+        for flag in ("--set=replicas=3", "--is-upgrade", "--set=apiKey.existingSecret=own"):
+            self.assertIn("name: POD_KEY", helm(flag).stdout, flag)
+        for flag in ("--set=cluster.existingSecret=as-with-argo", "--set=apiKey.create=false"):
+            self.assertIn("set apiKey.existingSecret", helm(flag).stderr, flag)
+        own_file = self.render("--set=config.admin.key_file=/own")["ConfigMap"]["data"]["node.toml"]
+        self.assertIn('key_file = "/own"', own_file)
+
+    def test_a_job_mounts_the_new_volume_of_the_backups_at_once(self) -> None:
+        all_kinds = self.render("--set=backup.enabled=true")
+        [volume] = all_kinds["Job"]["spec"]["template"]["spec"]["volumes"]
+        self.assertEqual(
+            volume["persistentVolumeClaim"]["claimName"], all_kinds["PersistentVolumeClaim"]["metadata"]["name"]
+        )
+        upgraded = self.render("--set=backup.enabled=true,image.tag=next")
+        self.assertNotEqual(upgraded["Job"]["metadata"]["name"], all_kinds["Job"]["metadata"]["name"])
+        self.assertNotIn("Job", self.render("--set=backup.enabled=true,backup.existingClaim=own"))
 
     def test_the_usual_values_reach_their_places(self) -> None:
         all_kinds = self.render(FULL, "--set=fullnameOverride=broker,image.digest=sha256:ab")

@@ -16,6 +16,8 @@ TEMPLATE = ["helm", "template", "bifro", str(Path(__file__).parent / "chart"), "
 TEMPLATE += ["--set=networkPolicy.enabled=false,podDisruptionBudget.enabled=false,rbac.create=false"]
 TEMPLATE += ["--set=serviceAccount.create=false,serviceAccount.name=own"]
 PODS = "/api/v1/namespaces/mqtt/pods"
+KEY = "apiKey.existingSecret=key"
+ROOT_CA = "/api/v1/namespaces/mqtt/configmaps/kube-root-ca.crt"
 SETS = "/apis/apps/v1/namespaces/mqtt/statefulsets"
 
 
@@ -76,12 +78,10 @@ class Refusals(unittest.TestCase):
             self.assertIn(refusal, result.stderr)
         return result.stdout
 
-    def test_an_upgrade_adds_a_key_only_if_there_are_no_pods_yet(self):
+    def test_an_upgrade_adds_a_missing_key(self):
         self.install("replicas=3")
-        self.api.objects["/api/v1/namespaces/mqtt/configmaps/kube-root-ca.crt"] = {"kind": "ConfigMap"}
-        self.assertNotIn("name: BIFROCTL_KEY", self.upgrade("replicas=3"))
-        del self.api.objects[f"{SETS}/bifro"]
-        self.assertIn("name: BIFROCTL_KEY", self.upgrade("replicas=3"))
+        self.api.objects[ROOT_CA] = {"kind": "ConfigMap"}
+        self.assertIn("name: POD_KEY", self.upgrade("cluster.existingSecret=bifro"))
 
     def test_the_name_stays(self):
         self.install("replicas=3")
@@ -112,13 +112,13 @@ class Refusals(unittest.TestCase):
         self.upgrade("replicas=3")
 
     def test_the_secret_changes_only_in_steps(self) -> None:
-        self.install("cluster.existingSecret=old")
-        self.upgrade("cluster.existingSecret=new", "first set cluster.acceptedSecret=new")
-        self.upgrade("cluster.existingSecret=old,cluster.acceptedSecret=new")
-        self.install("cluster.existingSecret=old,cluster.acceptedSecret=new")
-        self.upgrade("cluster.existingSecret=new", "still uses the secret in old")
-        self.upgrade("cluster.existingSecret=new,cluster.acceptedSecret=old")
+        self.install(f"{KEY},cluster.existingSecret=old")
+        self.upgrade(f"{KEY},cluster.existingSecret=new", "first set cluster.acceptedSecret=new")
+        self.upgrade(f"{KEY},cluster.existingSecret=old,cluster.acceptedSecret=new")
+        self.install(f"{KEY},cluster.existingSecret=old,cluster.acceptedSecret=new")
+        self.upgrade(f"{KEY},cluster.existingSecret=new", "still uses the secret in old")
+        self.upgrade(f"{KEY},cluster.existingSecret=new,cluster.acceptedSecret=old")
         for name in ("old", "copy"):
             secret = {"apiVersion": "v1", "kind": "Secret", "data": {"secret": "c2FtZQ=="}}
             self.api.objects[f"/api/v1/namespaces/mqtt/secrets/{name}"] = secret
-        self.upgrade("cluster.existingSecret=copy")
+        self.upgrade(f"{KEY},cluster.existingSecret=copy")

@@ -56,8 +56,7 @@ bind = "127.0.0.1:${port}"
 protocol = "tcp"
 bind = "127.0.0.1:${port + 1}"
 auth = ${JSON.stringify(auth)}
-[auth.password_file]
-path = "../passwords"
+${auth.includes("password_file") ? '[auth.password_file]\npath = "../passwords"' : ""}
 [log.events]
 client_connected = "debug"
 [tenant.acme.quota]
@@ -103,7 +102,7 @@ export class Cluster {
     for (const node of this.nodes) {
       await until(`${node.url} to be ready`, async () => (await fetch(`${node.url}/readyz`)).ok);
       // As the page shows it.
-      node.id = (await (await fetch(`${node.url}/cluster`)).json()).local.slice(0, "n123456".length);
+      node.id = (await (await fetch(`${node.url}/api/v1/nodes`)).json()).local.slice(0, "n123456".length);
     }
     const isWell = ({ health, kind, voters }) => health === "well" && (kind !== "inbox" || voters.length === 3);
     await until("three replicas of each range", async () => (await this.call("GET", "/ranges")).ranges.every(isWell));

@@ -103,10 +103,10 @@ await step("a sign-in ends with its tenant", async () => {
   tab.forgive(/40[13]/);
   await signInAs("ann", "sessions");
   await tab.sees(/viewer of acme/, page.locator("footer"));
-  const { done, warning } = await cluster.call("DELETE", "/tenant?tenant=acme");
-  assert.ok(done && warning.includes("admin.oidc"), warning);
+  assert.ok((await cluster.call("DELETE", "/tenant?tenant=acme")).done);
   assert.equal((await call("GET", "/whoami")).status, 401);
   await tab.sees("You have been signed out");
+  await cluster.call("POST", "/tenants", { tenant: "acme" });
 });
 
 await step("a person without a grant is refused, and the audit log names the person", async () => {

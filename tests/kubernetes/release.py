@@ -87,7 +87,8 @@ class Release:
         return self.kubectl("exec", "--stdin", f"bifro-{ordinal}", "--container=broker", "--", *command, stdin=stdin)
 
     def ctl(self, *arguments: str, ordinal: int = 0) -> str:
-        return self.execute(ordinal, "bifroctl", *arguments)
+        """Exit code 5 is no failure: it says that some nodes are down, which many tests bring about."""
+        return self.execute(ordinal, "sh", "-c", 'bifroctl "$@" || [ $? -eq 5 ]', "sh", *arguments)
 
     def nodes(self, ordinal: int = 0) -> list[dict[str, Any]]:
         return list(json.loads(self.ctl("cluster", "--json", ordinal=ordinal))["nodes"])

@@ -149,7 +149,7 @@ class Chart(unittest.TestCase):
             release.upgrade()
             release.crash(0)
         self.assertIn(" 0.6.", release.ctl("--version"))
-        self.assertTrue(release.ctl("clients"), "an upgrade adds no key")
+        self.assertTrue(release.ctl("clients"), "the pods have the key that the upgrade has added")
         with self.change("rollback"):
             release.helm("rollback", "bifro")
         self.assertIn(" 0.5.", release.ctl("--version"))

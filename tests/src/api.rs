@@ -4,12 +4,22 @@ use crate::{Broker, Client, ConnectOptions, PATIENCE, http, process};
 use bifro_core::client::Version;
 use bifro_mqtt::reason::Reason;
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::Command;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
+
+thread_local! {
+    /// The keys that the test on this thread has made.
+    static KEYS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+pub(crate) fn keys_of_test() -> Vec<String> {
+    KEYS.with_borrow(Vec::clone)
+}
 
 /// The API of a node.
 #[derive(Clone, Debug)]
@@ -32,7 +42,9 @@ impl Api {
     #[must_use]
     pub fn with_new_key(&self, name: &str, role: &str, tenant: Option<&str>) -> Self {
         let created = self.ok("POST /keys", &json!({ "name": name, "role": role, "tenant": tenant }));
-        Self { key: created["key"].as_str().map(str::to_owned), ..self.clone() }
+        let key = created["key"].as_str().map(str::to_owned);
+        KEYS.with_borrow_mut(|keys| keys.extend(key.clone()));
+        Self { key, ..self.clone() }
     }
 
     /// The bytes of a request such as `GET /clients`. The fields go into the query of GET and DELETE, else the body.

@@ -1,7 +1,8 @@
 //! Clusters of processes on loopback addresses.
 
+use crate::api::Api;
 use crate::{Broker, PATIENCE};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -134,13 +135,20 @@ pub fn until_linked(nodes: Vec<Broker>, cores: u16) -> Vec<Broker> {
     nodes
 }
 
-/// A node's `/cluster` page.
+/// The nodes as this one sees them. If the cluster needs a key, one that this test has made is used.
 ///
 /// # Panics
-/// If the response is not JSON.
+/// If the node gives no list.
 pub fn page(node: &Broker) -> Value {
-    let body = crate::http::get(node.address("admin"), "/cluster").body;
-    serde_json::from_str(&body).unwrap_or_else(|error| panic!("{error}: {body}"))
+    // Releases before 0.6 have this route, and their API lacks the parameter `loads`.
+    let mut answer = crate::http::get(node.address("admin"), "/cluster");
+    let mut keys = crate::api::keys_of_test().into_iter().map(Some).chain([None]);
+    while let Some(key) = keys.next().filter(|_| answer.status != 200) {
+        let request = Api { key, ..Api::of(node) }.request("GET /nodes", &json!({ "loads": false }));
+        answer = crate::http::send(node.address("admin"), request.as_bytes());
+    }
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    serde_json::from_str(&answer.body).unwrap_or_else(|error| panic!("{error}: {}", answer.body))
 }
 
 /// One field of all nodes.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 endpoints! {
     /// List the nodes with their roles and loads, as this node sees them. A node without a cluster lists none.
-    ListNodes: GET "/nodes", ClusterViewer, Query<Nothing> => ClusterPage;
+    ListNodes: GET "/nodes", ClusterViewer, Query<NodesQuery> => ClusterPage;
     /// Move the replicas and clients of a node to the others.
     DrainNode: POST "/nodes/drain", ClusterAdmin, Body<NodeName> => Done;
     /// Check that nodes can be stopped together, and reserve that for five minutes against other stops and drains.
@@ -68,7 +68,16 @@ pub enum RebalanceState {
     Stopped,
 }
 
-/// What `GET /cluster` answers.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct NodesQuery {
+    /// With false, the other nodes are not asked for their loads, so a silent node causes no wait. Default: true.
+    #[serde(default, deserialize_with = "crate::request::flag")]
+    pub loads: Option<bool>,
+}
+
+/// What `GET /nodes` answers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterPage {
@@ -126,6 +135,11 @@ impl NodePage {
     /// Whether the node counts as running. A suspect node does, until it is declared dead.
     pub fn is_up(&self) -> bool {
         matches!(self.status.as_str(), "alive" | "suspect")
+    }
+
+    /// Whether the node should have reported its load, but has not. Stopped and evicted nodes are not expected to.
+    pub fn is_silent(&self) -> bool {
+        self.load.is_none() && (self.is_up() || matches!(self.status.as_str(), "dead" | "unseen"))
     }
 }
 

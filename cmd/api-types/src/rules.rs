@@ -10,6 +10,15 @@ endpoints! {
     ListRules: GET "/rules", Viewer, Paged<TenantQuery> => Page<Rules>;
     /// Replace one list of rules. It applies to connected clients too.
     SetRules: PUT "/rules", Admin, Body<NewRules> => RulesChanged;
+    /// Add rules to a list, and keep its other rules. Requests for the same list apply in turn.
+    ///
+    /// The new rules stay together. If one of them is a `deny`, they come first. Otherwise they come last, but before
+    /// a final `deny all #`. A rule that the list has already is moved.
+    AddRules: POST "/rules/add", Admin, Body<NewRules> => RulesChanged;
+    /// Remove rules from a list, and keep its other rules.
+    ///
+    /// A list that had only `deny` rules is deleted with the last one. Any other list stays, even if it is empty.
+    RemoveRules: POST "/rules/remove", Admin, Body<NewRules> => RulesChanged;
     /// Delete one list of rules.
     DeleteRules: DELETE "/rules", Admin, Query<RulesQuery> => RulesChanged;
     /// Tell whether a client may publish or subscribe, and which rule decides.
@@ -57,7 +66,7 @@ pub struct Rules {
     pub changed_at: Timestamp,
 }
 
-/// A list of rules to set.
+/// Rules to set, add or remove.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -84,11 +93,11 @@ pub struct RulesQuery {
     pub name: Option<String>,
 }
 
-/// A list has been set or deleted.
+/// A list has been changed or deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RulesChanged {
-    /// The rules that were set, or the lists that were deleted.
+    /// The rules that were set, added or removed, or the lists that were deleted.
     pub count: usize,
     /// What is probably not intended.
     pub warnings: Vec<String>,

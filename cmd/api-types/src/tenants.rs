@@ -24,8 +24,9 @@ endpoints! {
     ResumeTenant: POST "/tenant/resume", ClusterAdmin, Body<TenantName> => Changed;
     /// Delete a tenant with its sessions, messages, users, rules, keys, bans, settings and usage.
     ///
-    /// Repeat the request, on any node, until the answer says `done`. Until then the tenant is suspended.
-    DeleteTenant: DELETE "/tenant", ClusterAdmin, Query<DeletionQuery> => TenantDeletion;
+    /// Repeat the request, on any node, until the answer says `done`. The name stays closed to all clients and keys
+    /// until the tenant is created again.
+    DeleteTenant: DELETE "/tenant", ClusterAdmin, Query<TenantName> => TenantDeletion;
 }
 
 /// What there is now, and what has gone through. For one tenant that is all its traffic; for the whole cluster it is
@@ -143,6 +144,7 @@ pub enum TenantState {
     Active,
     Suspended,
     Deleting,
+    Deleted,
 }
 
 /// A tenant to create.
@@ -166,28 +168,14 @@ pub struct TenantName {
     pub tenant: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-#[serde(deny_unknown_fields)]
-pub struct DeletionQuery {
-    /// The tenant.
-    pub tenant: String,
-    /// Leave the name suspended, so that its tokens, certificates and users in files or databases admit nobody.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub keep_closed: bool,
-}
-
 /// How far the deletion of a tenant has come.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TenantDeletion {
-    /// Nothing is left, and the name is free unless it is kept closed.
+    /// Nothing is left, and the tenant can be created again.
     pub done: bool,
     /// What has held it up last.
     pub waiting_for: Option<String>,
-    /// Who may still log in under the name.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
     /// Nodes that drop their copy when they are back.
     pub unanswered: Vec<Unanswered>,
 }

@@ -127,6 +127,14 @@ impl<'t> Document<'t> {
         unknown.map(|name| self.error(name, format!("unknown table, expected one of {}", tables.join(", ")))).collect()
     }
 
+    /// Takes a key out of a top-level table. Returns whether the file has it.
+    pub(super) fn remove(&mut self, table: &str, key: &str) -> bool {
+        match self.tree.get_mut(table).map(Spanned::get_mut) {
+            Some(DeValue::Table(table)) => table.remove(key).is_some(),
+            _ => false,
+        }
+    }
+
     /// Takes the table `name` out of the tree; an empty one if the file has none.
     ///
     /// # Errors

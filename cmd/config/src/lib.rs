@@ -7,6 +7,7 @@
 mod bounds;
 mod chains;
 mod document;
+mod effects;
 mod environment;
 mod error;
 mod keys;
@@ -16,22 +17,22 @@ mod overrides;
 mod print;
 pub mod queues;
 mod reload;
+mod removed;
 mod roles;
 mod rules;
 pub mod secrets;
 mod tenants;
 #[cfg(test)]
 mod tests;
-mod warnings;
 
 pub use bifro_events::logging::Lines;
 pub use bounds::bound;
+pub use effects::{Conflict, tenant_conflicts};
 pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
 pub use queues::QueuesConfig;
 pub use reload::{Reload, diff};
 pub use rules::PLACE_BYTES_MAX;
-pub use warnings::warnings;
 
 use bifro_access::acl::AclConfig;
 use bifro_access::auth::{AuthConfig, ListenerChains, LoadError};
@@ -171,6 +172,7 @@ impl Loaded {
         if !wrong.is_empty() {
             return Err(ConfigErrors(wrong));
         }
+        let mut broken = removed::take(&mut document);
         let (tenant_defaults, tenant) = tenants::take(&mut document)?;
         let auth: AuthConfig = document.take("auth")?;
         let acl = document.take("acl")?;
@@ -178,14 +180,11 @@ impl Loaded {
         let mut config = NodeConfig { tenant_defaults, tenant, ..document.read_rest()? };
         admit_local_clients(&mut config);
         let roles = roles::apply(&document, &mut config);
-        let mut broken = rules::check(&document, &config, &auth);
+        broken.extend(rules::check(&document, &config, &auth));
         broken.extend(roles);
         broken.extend(auth.check().err().map(|error| auth_error(&document, error)));
         let oidc = config.admin.oidc.as_ref().and_then(|oidc| bifro_access::auth::oidc::check(oidc).err());
         broken.extend(oidc.map(|error| auth_error(&document, error)));
-        if !broken.is_empty() {
-            return Err(ConfigErrors(broken));
-        }
         let names_ranges = document.entries().iter().any(|one| one.path == "store.ranges");
         let lines = Lines::new(document.lines(), document.variables());
         let mut loaded = Self {
@@ -200,8 +199,21 @@ impl Loaded {
             names_ranges,
             lines,
         };
+        if !broken.is_empty() {
+            broken.extend(effects::check(&loaded));
+            return Err(ConfigErrors(broken));
+        }
         loaded.resolve_paths();
         Ok(loaded)
+    }
+
+    /// Checks that no setting leaves another one without effect. A start and a reload need that.
+    ///
+    /// # Errors
+    /// Every such setting.
+    pub fn check_effects(&self) -> Result<(), ConfigErrors> {
+        let errors = effects::check(self);
+        if errors.is_empty() { Ok(()) } else { Err(ConfigErrors(errors)) }
     }
 
     /// The authentication providers of each listener.

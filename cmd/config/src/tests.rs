@@ -1,5 +1,6 @@
 //! The reference file against the code, and mistakes against the messages they must cause.
 
+mod effects;
 mod jwt;
 mod listeners;
 

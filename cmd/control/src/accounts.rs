@@ -31,7 +31,7 @@ const ACCOUNTS_BYTES_MAX: u64 = 1 << 30;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// How often it compares with one other node.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
-/// How long logins wait for a live node that does not answer.
+/// How long logins wait for a live node that does not answer, once another node has answered.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 calls! { Merge = "merge_accounts", Digest = "digest_accounts", Compare = "compare_accounts" }
@@ -96,7 +96,8 @@ impl Call for Compare {
 }
 
 /// Runs a change of a tenant's users on one node, the *writer*. All nodes choose the same, so that two changes cannot
-/// undo each other. A node that is not ready answers `None`, and the next one takes over.
+/// undo each other. A node that is not ready answers `None`, and the next one takes over. The same happens if a
+/// node is too old for the call.
 pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
     control: &Arc<Control>,
     tenant: &str,
@@ -114,8 +115,10 @@ pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
             }
         };
         tokio::select! {
-            answer = control.call(&member, call.clone()) => if let Some(answer) = answer? {
-                return Ok(answer);
+            answer = control.call(&member, call.clone()) => match answer {
+                Ok(Some(answer)) => return Ok(answer),
+                Err(problem) if !problem.older_release => return Err(problem),
+                _ => {}
             },
             () = gone => {}
         }
@@ -177,6 +180,8 @@ impl<'a> Writing<'a> {
             (self.snapshot.summary(self.tenant).bytes + added_bytes, self.snapshot.total().bytes + added_bytes);
         let detail = if self.control.local.policies.is_deleting(self.tenant) {
             return Err(Problem::conflict("the tenant is being deleted"));
+        } else if self.control.local.policies.is_deleted(self.tenant) {
+            return Err(deletion::was_deleted(self.tenant));
         } else if let Some(room) = self.room().filter(|&room| added_users > room) {
             format!("the tenant's users_max allows {room} more users: delete some, or have the limit raised")
         } else if added_bytes > 0 && !fair::has_room(own, total, ACCOUNTS_BYTES_MAX) {
@@ -248,7 +253,7 @@ pub(super) async fn start(control: &Arc<Control>) {
     if control.state().seeds.is_none() {
         return;
     }
-    let mut watch = Watch { compared: BTreeSet::new(), may_be_behind: true, failing_since: None, pauses: 0 };
+    let mut watch = Watch { compared: BTreeSet::new(), may_be_behind: true, fetched_since: None, pauses: 0 };
     watch.look(control).await;
     let (watched, comparing) = (control.clone(), control.clone());
     spawn(async move {
@@ -268,13 +273,20 @@ pub(super) async fn start(control: &Arc<Control>) {
     });
 }
 
+/// Fetches the users and rules, and the directory with its bans and suspensions.
+async fn fetch_rights(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
+    fetch(control, member).await?;
+    replication::compare(control, member).await
+}
+
 /// Decides whether logins and wills may go on.
 struct Watch {
     /// The live processes with which this node has compared since they appeared.
     compared: BTreeSet<u64>,
     /// The other nodes may have made changes without this one.
     may_be_behind: bool,
-    failing_since: Option<Instant>,
+    /// Since when this node has the changes from some of the live nodes, but not from all.
+    fetched_since: Option<Instant>,
     /// The number of pauses before the last look.
     pauses: u64,
 }
@@ -283,6 +295,7 @@ impl Watch {
     async fn look(&mut self, control: &Arc<Control>) {
         if std::mem::replace(&mut self.pauses, pauses::count(control)) != self.pauses {
             (self.may_be_behind, self.compared) = (true, BTreeSet::new());
+            self.fetched_since = None;
         }
         let (live, dead) = control.peers.members();
         let is_cut_off = live.len() <= dead.len();
@@ -292,15 +305,14 @@ impl Watch {
             .into_iter()
             .filter(|member| member.remote.is_some() && !self.compared.contains(&member.nonce))
             .collect();
-        let gives_up = self.failing_since.is_some_and(|since| since.elapsed() >= SILENCE_MAX);
+        let gives_up = self.fetched_since.is_some_and(|since| since.elapsed() >= SILENCE_MAX);
         let mut has_failed = false;
         for member in &new {
             if !self.may_be_behind || gives_up {
                 let (control, member) = (control.clone(), member.clone());
                 spawn(async move { _ = fetch(&control, &member).await });
-            } else if fetch(control, member).await.is_ok() {
-                // A suspension or a ban is in the directory.
-                replication::compare(control, member).await;
+            } else if fetch_rights(control, member).await.is_ok() {
+                self.fetched_since.get_or_insert_with(Instant::now);
             } else {
                 has_failed = true;
                 continue;
@@ -308,10 +320,9 @@ impl Watch {
             self.compared.insert(member.nonce);
         }
         if has_failed || pauses::count(control) != self.pauses {
-            self.failing_since.get_or_insert_with(Instant::now);
             return control.accounts.doubt();
         }
-        self.failing_since = None;
+        self.fetched_since = None;
         self.may_be_behind &= is_cut_off || new.is_empty();
         // The others may be back at any moment, so each login waits for the next look.
         control.accounts.confirm(if is_cut_off { Duration::ZERO } else { ROUTE_LEASE_OVER });

@@ -1,17 +1,14 @@
 //! Who may do what: API keys, roles and tenants.
 //!
-//! | | no key has ever existed | a key exists | all keys are revoked |
-//! |---|---|---|---|
-//! | `/api/v1` | this machine | a key | this machine |
-//! | older routes | everybody | this machine, or a key for the whole cluster | this machine |
+//! While no key exists, the API accepts requests from this machine only. Otherwise every request needs a key.
 
 use super::{clock, lock};
 use crate::tenants::Policies;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifro_access::auth::LoadError;
+use bifro_access::directory::Directory;
 use bifro_access::directory::keys::StoredKey;
-use bifro_access::directory::{Directory, Record};
 use bifro_api_types::keys::{Principal, Role};
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::config::AdminConfig;
@@ -113,6 +110,11 @@ fn admin(id: Option<&str>, name: &str) -> Principal {
     Principal { id: id.map(str::to_owned), name: name.to_owned(), role: Role::Admin, tenant: None }
 }
 
+/// The sender of a local request, while the node knows no key.
+pub fn without_key() -> Principal {
+    admin(None, "without a key")
+}
+
 /// The API keys and logins that this node accepts.
 #[derive(Debug)]
 pub struct ApiKeys {
@@ -148,12 +150,6 @@ impl ApiKeys {
 
     pub fn has_keys(&self) -> bool {
         self.has_file() || self.directory.keys(|keys| keys.count > 0)
-    }
-
-    /// The record that keeps the endpoint closed if `admin.key_file` is taken away later. None if there is no need.
-    pub(super) fn record_of_file(&self) -> Option<Record> {
-        let is_needed = self.has_file() && !self.directory.keys(|keys| keys.has_history);
-        is_needed.then(|| Record::new(StoredKey::record(FILE_KEY), &(), None))
     }
 
     pub(super) fn used_at(&self, id: &str) -> Option<Timestamp> {
@@ -192,18 +188,16 @@ impl ApiKeys {
         if id == FILE_KEY { self.file.clone() } else { self.stored(id).map(|stored| stored.hash) }
     }
 
-    /// Who has sent a request with this key. `is_api` is false for the routes from before `/api/v1`.
-    pub fn authenticate(&self, key: Option<String>, is_local: bool, is_api: bool) -> Result<Principal, Problem> {
+    /// Who has sent a request with this key.
+    pub fn authenticate(&self, key: Option<String>, is_local: bool) -> Result<Principal, Problem> {
         let has_keys = self.has_keys();
         let owner = key.as_deref().and_then(|key| self.owner_of(key));
-        let is_open = !has_keys && !self.directory.keys(|keys| keys.has_history);
-        let needs_no_key = if is_api { is_local && !has_keys && key.is_none() } else { is_local || is_open };
         match owner {
             Some(owner) if self.is_suspended(&owner) => Err(Problem::forbidden("the tenant of this key is suspended")),
             Some(owner) => Ok(owner),
-            None if needs_no_key => Ok(admin(None, "without a key")),
             None if key.is_some() => Err(Problem::unauthorized("the key is wrong, or was revoked")),
             None if has_keys => Err(Problem::unauthorized(KEY_NEEDED)),
+            None if is_local => Ok(without_key()),
             None => Err(Problem::unauthorized(
                 "no key exists, so the API accepts requests from this machine only: run `bifroctl keys add NAME --role admin` there",
             )),

@@ -4,6 +4,9 @@
 //! mark it, which suspends it ─► sessions, messages, queues ─► users, rules, usage ─► keys, bans, settings,
 //! the mark
 //! ```
+//! The name stays suspended until the tenant is created again. Otherwise its tokens and certificates would log in,
+//! without the deleted rules.
+//!
 //! Every step can be repeated, and the mark goes last. So any node can go on with a deletion that was interrupted.
 //!
 //! Another node may finish first, and then the name may have a new owner. So before each step, a node asks a majority
@@ -15,7 +18,7 @@ use super::selector::session_key;
 use super::tasks::{join_all, spawn};
 use super::walk::{self, Part, no_leader};
 use super::{Control, accounts, clock, lock, replication};
-use crate::tenants::DELETING;
+use crate::tenants::{DELETED, DELETING, SUSPENDED};
 use bifro_access::accounts::Key;
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{Record, SETTINGS, bans};
@@ -41,7 +44,7 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 /// Ranges whose sessions are erased at one time.
 const RANGES_AT_ONCE: usize = 8;
 
-/// The value of the mark if the name stays suspended afterwards. Otherwise it is `true`.
+/// The value of the mark. With it, a node of release 0.5 leaves the name suspended too.
 const KEEP_CLOSED: &str = "keep_closed";
 
 calls! { EraseSessions = "erase_sessions", ReadMark = "read_deletion_mark" }
@@ -53,22 +56,15 @@ fn mark_of(tenant: &str) -> String {
     format!("{SETTINGS}{tenant}/{DELETING}")
 }
 
-fn is_kept_closed(control: &Control, tenant: &str) -> bool {
-    control.directory.get::<String>(&mark_of(tenant)).is_some_and(|mark| mark == KEEP_CLOSED)
+/// The keys of the records that keep the name of a deleted tenant closed.
+pub(crate) fn closure_of(tenant: &str) -> [String; 2] {
+    [SUSPENDED, DELETED].map(|key| format!("{SETTINGS}{tenant}/{key}"))
 }
 
-/// Warns if credentials from outside the API can bring a deleted tenant back.
-fn warn_if_open(control: &Control, tenant: &str) -> Option<String> {
-    let grants = control.oidc.as_ref().filter(|oidc| oidc.may_grant(tenant)).map(|_| "admin.oidc".to_owned());
-    let providers = Vec::from_iter(control.local.auth()?.outside_providers().into_iter().chain(grants)).join(", ");
-    (!providers.is_empty() && !control.local.policies.is_suspended(tenant)).then(|| {
-        let warning = format!(
-            "clients of {tenant:?} may still log in through {providers}, and the deleted rules no longer restrict \
-             them. To prevent that, run `bifroctl tenants delete` again with --keep-closed"
-        );
-        tracing::warn!("{warning}");
-        warning
-    })
+/// The refusal of a change to a deleted tenant.
+pub(crate) fn was_deleted(tenant: &str) -> Problem {
+    let detail = format!("the tenant {tenant:?} was deleted: create it again with `bifroctl tenants create`");
+    Problem::conflict(detail).at("tenant")
 }
 
 /// Asks a node for the version of a tenant's mark, if that mark is deleted.
@@ -134,15 +130,9 @@ pub(super) async fn erase_user(control: &Arc<Control>, tenant: String, user: Str
 }
 
 /// Begins a deletion or goes on with it, and waits for a while.
-pub(super) async fn delete(
-    control: &Arc<Control>,
-    tenant: String,
-    keep_closed: bool,
-) -> Result<TenantDeletion, Problem> {
-    if keep_closed && !is_kept_closed(control, &tenant) {
+pub(super) async fn delete(control: &Arc<Control>, tenant: String) -> Result<TenantDeletion, Problem> {
+    if !control.local.policies.is_deleting(&tenant) {
         replication::write(control, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
-    } else if !control.local.policies.is_deleting(&tenant) {
-        replication::write(control, vec![Record::new(mark_of(&tenant), &true, None)]).await?;
     }
     let mut progress = resume(control, tenant);
     let _ = tokio::time::timeout(WORK_TIMEOUT, progress.wait_for(|progress| progress.done)).await;
@@ -173,8 +163,7 @@ fn resume(control: &Arc<Control>, tenant: String) -> watch::Receiver<TenantDelet
                 tokio::time::sleep(RETRY_PAUSE).await;
             };
             lock(&control.deletions).remove(&tenant);
-            let warning = warn_if_open(&control, &tenant);
-            report.send_replace(TenantDeletion { done: true, waiting_for: None, warning, unanswered });
+            report.send_replace(TenantDeletion { done: true, waiting_for: None, unanswered });
         });
         progress
     };
@@ -206,12 +195,10 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
             .directory
             .read(&prefix, "", |all| records.extend(all.map(|record| Record::deletion(record.key.clone(), now))));
     }
-    if is_kept_closed(control, tenant) {
-        let suspension = Record::new(format!("{SETTINGS}{tenant}/suspended"), &true, None);
-        records.retain(|record| record.key != suspension.key);
-        // It must be in force before the mark goes.
-        records.insert(0, suspension);
-    }
+    let closure = closure_of(tenant);
+    records.retain(|record| !closure.contains(&record.key));
+    // It must be in force before the mark goes.
+    records.splice(..0, closure.map(|key| Record::new(key, &true, None)));
     replication::stamp(control, &mut records, clock::now())?;
     if !erasure.goes_on().await? {
         return Ok(Vec::new());

@@ -2,6 +2,7 @@
 
 use super::clock::{self, STEP_US};
 use super::local::Local;
+use super::lock;
 use super::shards::DISCONNECTED_PER_TURN;
 use super::tasks::spawn;
 use crate::tenants::Overrides;
@@ -15,8 +16,8 @@ use bifro_core::client::ClientInfo;
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_mqtt::reason::Reason;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How often the cluster's time is read, and bans are ended.
@@ -57,13 +58,17 @@ pub(super) struct Enforcer {
     pub(super) revocations: Arc<Revocations>,
     /// A shard has not taken the last bans.
     owes_bans: AtomicBool,
+    /// Changes that a busy shard has not applied to all its clients. They are tried again until it has.
+    owed_accounts: Mutex<Vec<Consequences>>,
+    owed_tenants: Mutex<BTreeSet<String>>,
 }
 
 impl Enforcer {
     /// Puts the stored settings in force. Call it before the shards start.
     pub(super) fn new(local: Arc<Local>, directory: Arc<Directory>, revocations: Arc<Revocations>) -> Self {
         revocations.set_bans(directory.bans().map(Arc::new));
-        let enforcer = Self { local, directory, revocations, owes_bans: AtomicBool::new(false) };
+        let (owes_bans, owed_accounts, owed_tenants) = Default::default();
+        let enforcer = Self { local, directory, revocations, owes_bans, owed_accounts, owed_tenants };
         enforcer.load(|prefix| enforcer.directory.read(prefix, "", |records| names_in(prefix, records)));
         enforcer
     }
@@ -72,6 +77,7 @@ impl Enforcer {
     pub(super) async fn start(self: &Arc<Self>) {
         self.enforce_bans().await;
         spawn(self.clone().follow_clock());
+        spawn(self.clone().retry_owed());
     }
 
     /// Puts in force what these new records have changed.
@@ -83,7 +89,8 @@ impl Enforcer {
     }
 
     /// Disconnects the clients that have lost their user, and applies new rules to the others.
-    pub(super) async fn apply_accounts(&self, Consequences { revoked, reruled, gone }: &Consequences) {
+    pub(super) async fn apply_accounts(&self, consequences: &Consequences) {
+        let Consequences { revoked, reruled, gone } = consequences;
         let mut outcome = self.recheck(reruled.clone()).await;
         if !revoked.is_empty() {
             let (users, why) = (Arc::new(revoked.clone()), "the user was deleted or disabled, or has a new password");
@@ -95,11 +102,8 @@ impl Enforcer {
             let tenants = Arc::new(OfTenants(gone.clone()));
             outcome = outcome.and(self.disconnect(tenants, Reason::NOT_AUTHORIZED, "the tenant was deleted").await);
         }
-        if let Err(Problem { detail: problem, .. }) = outcome {
-            tracing::warn!(
-                problem,
-                "a change of users or rules may apply to some clients only when they connect again"
-            );
+        if outcome.is_err() {
+            lock(&self.owed_accounts).push(consequences.clone());
         }
     }
 
@@ -134,11 +138,20 @@ impl Enforcer {
         for tenant in &changed {
             outcome = outcome.and(self.introduce(tenant).await);
         }
-        if let Err(problem) = outcome.and(self.recheck(changed).await) {
-            tracing::warn!(
-                problem = problem.detail,
-                "new settings of a tenant may not apply to all its clients before a reload"
-            );
+        if outcome.and(self.recheck(changed.clone()).await).is_err() {
+            lock(&self.owed_tenants).extend(changed);
+        }
+    }
+
+    async fn retry_owed(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let tenants = std::mem::take(&mut *lock(&self.owed_tenants));
+            self.announce_tenants(tenants).await;
+            let accounts = std::mem::take(&mut *lock(&self.owed_accounts));
+            for consequences in &accounts {
+                self.apply_accounts(consequences).await;
+            }
         }
     }
 

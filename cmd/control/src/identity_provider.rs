@@ -36,12 +36,6 @@ impl Oidc {
     pub fn lifetime(&self) -> Duration {
         Duration::from_secs(self.provider.config().lifetime_s.into())
     }
-
-    /// Whether somebody could sign in for this tenant.
-    pub(super) fn may_grant(&self, tenant: &str) -> bool {
-        let grants = &self.provider.config().grant;
-        grants.iter().any(|grant| grant.tenant_claim.is_some() || grant.tenant.as_deref() == Some(tenant))
-    }
 }
 
 /// Ends the sign-ins that were made under other grants than this node's. It is not enough that the node refuses them:

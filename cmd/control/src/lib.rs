@@ -71,6 +71,7 @@ pub use queues::status::Status as PartitionStatus;
 
 use crate::cells::AdminState;
 use crate::tenants::Policies;
+use crate::tenants::screen::UnknownTenants;
 use bifro_access::accounts::Accounts;
 use bifro_access::auth::LoadError;
 use bifro_access::directory::Directory;
@@ -116,6 +117,7 @@ pub struct Control {
     waivers: waivers::Waivers,
     queues: queues::Queues,
     deletions: deletion::Deletions,
+    admits_unknown_tenants: bool,
     pub api_keys: api_keys::ApiKeys,
     /// None without `[admin.oidc]`.
     pub oidc: Option<identity_provider::Oidc>,
@@ -186,6 +188,7 @@ impl Control {
             waivers: waivers::Waivers::default(),
             queues: queues::Queues::new(loaded, local.clone(), directory.clone())?,
             deletions: deletion::Deletions::default(),
+            admits_unknown_tenants: config.admit_unknown_tenants,
             api_keys: api_keys::ApiKeys::new(
                 api_keys::file_key(config)?,
                 login_ids,
@@ -219,6 +222,9 @@ impl Control {
     /// Puts bans and observers in force, and starts the background tasks. Call it before clients are admitted.
     pub async fn start(self: Arc<Self>, process: Process) {
         spawn(rehash::replace_weak_hashes(self.clone(), process.auth.weak_logins()));
+        if !self.admits_unknown_tenants {
+            process.auth.screen_tenants(Box::new(UnknownTenants::new(self.clone())));
+        }
         self.local.start(process);
         if let Some(webhooks) = &self.webhooks {
             authorization::start(webhooks).await;
@@ -289,12 +295,16 @@ impl Control {
         self.state().events.acl().warn_of_tenants(|tenant| self.knows_tenant(tenant));
     }
 
-    /// Whether a tenant has settings, users or clients on this node.
+    /// Whether a tenant is set up, or has clients on this node.
     fn knows_tenant(&self, tenant: &str) -> bool {
+        self.is_set_up(tenant) || self.local.registry.find(tenant).is_some()
+    }
+
+    /// Whether an operator has given a tenant settings, users or rules, or has named it in the configuration.
+    fn is_set_up(&self, tenant: &str) -> bool {
         tenant == bifro_core::tenant::DEFAULT_TENANT
             || self.local.policies.knows(tenant)
-            || self.local.registry.find(tenant).is_some()
-            || self.accounts.snapshot().summary(tenant).users > 0
+            || self.accounts.snapshot().summary(tenant).has_any()
             || self.local.auth().is_some_and(|auth| auth.names_tenant(tenant))
     }
 

@@ -143,10 +143,6 @@ pub(super) async fn send(control: &Arc<Control>, records: Vec<Record>) -> Result
 pub(super) async fn start(control: &Arc<Control>) {
     spawn(pauses::watch(control.clone()));
     compare_with_all(control.clone()).await;
-    if let Some(record) = control.api_keys.record_of_file() {
-        // A failure to save is logged.
-        let _ = write(control, vec![record]).await;
-    }
     spawn(compare_in_turn(control.clone()));
     spawn(catch_up_after_freezes(control.clone()));
 }
@@ -158,7 +154,8 @@ async fn compare_in_turn(control: Arc<Control>) {
         tokio::time::sleep(COMPARE_INTERVAL).await;
         let others = control.peers.others();
         if let Some(other) = round.checked_rem(others.len()) {
-            compare(&control, &others[other]).await;
+            // A later round tries again.
+            _ = compare(&control, &others[other]).await;
         }
     }
 }
@@ -184,10 +181,10 @@ async fn compare_with_all(control: Arc<Control>) {
     control.freshness.has_compared.fetch_or(control.peers.is_alone(), Relaxed);
 }
 
-pub(super) async fn compare(control: &Arc<Control>, member: &Member) {
-    if fetch(control, member).await.is_ok() {
-        control.freshness.has_compared.store(true, Relaxed);
-    }
+pub(super) async fn compare(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
+    fetch(control, member).await?;
+    control.freshness.has_compared.store(true, Relaxed);
+    Ok(())
 }
 
 /// Fetches what another node has.

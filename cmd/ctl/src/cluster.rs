@@ -4,16 +4,12 @@ use super::Console;
 use super::endpoint::Admin;
 use super::error::CtlError;
 use super::rebalance::RebalanceArgs;
-use bifro_api_types::cluster::{ClusterPage, Done, LoadPage, NodePage, route};
-use bifro_api_types::ranges::{RangePage, RangesPage};
+use bifro_api_types::cluster::{ClusterPage, Done, LoadPage, NodePage, NodesQuery, route};
+use bifro_api_types::ranges::{RangePage, RangesPage, route::ListRanges};
 use bifro_api_types::request::{Nothing, Query};
 use bifro_core::roles::Roles;
 use clap::{Args, Subcommand};
-use reqwest::Method;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Path and query of the request.
-const PAGE: &str = "/cluster?loads";
 
 /// Shows the nodes of the cluster.
 #[derive(Debug, Args)]
@@ -45,27 +41,39 @@ impl ClusterArgs {
             let Done { detail } = self.admin.read("outcome", &body)?;
             return print(console, &format!("{}\n", if self.json { body } else { detail }));
         }
-        let body = self.admin.ask(Method::GET, PAGE)?;
-        if self.json {
-            return print(console, &format!("{body}\n"));
-        }
+        let body = self.admin.open()?.send(route::ListNodes, &Query(NodesQuery::default()))?;
         let page = read(&self.admin, &body)?;
+        if self.json {
+            print(console, &format!("{body}\n"))?;
+            return check_answered(&page, &[]);
+        }
         print(console, &table(&page))?;
-        let RangesPage { ranges, survives, moving, upgrade, .. } = ranges(&self.admin)?;
+        let RangesPage { ranges, silent, survives, moving, upgrade, .. } = ranges(&self.admin)?;
         print(console, &unlisted(&page, &ranges))?;
         let lines = [survives.map(|it| format!("the cluster {}", it.detail)), moving.map(|it| it.to_string()), upgrade];
-        print(console, &lines.into_iter().flatten().map(|line| line + "\n").collect::<String>())
+        print(console, &lines.into_iter().flatten().map(|line| line + "\n").collect::<String>())?;
+        check_answered(&page, &silent)
     }
+}
+
+/// Fails if nodes have not answered, so that a script does not take a part of the cluster for the whole.
+pub(crate) fn check_answered(page: &ClusterPage, also_silent: &[String]) -> Result<(), CtlError> {
+    let listed = page.nodes.iter().filter(|node| node.is_silent()).map(|node| &node.id);
+    let silent = BTreeSet::from_iter(listed.chain(also_silent).map(String::as_str));
+    if silent.is_empty() {
+        return Ok(());
+    }
+    Err(CtlError::Unanswered(format!("no answer from {}", Vec::from_iter(silent).join(", "))))
 }
 
 /// Fetches the ranges from an admin endpoint.
 pub(crate) fn ranges(admin: &Admin) -> Result<RangesPage, CtlError> {
-    admin.read("list of ranges", &admin.ask(Method::GET, "/ranges")?)
+    admin.read("list of ranges", &admin.open()?.send(ListRanges, &Query(Nothing {}))?)
 }
 
 /// Fetches the cluster's membership from an admin endpoint.
 pub(crate) fn page(admin: &Admin) -> Result<ClusterPage, CtlError> {
-    read(admin, &admin.ask(Method::GET, PAGE)?)
+    read(admin, &admin.open()?.send(route::ListNodes, &Query(NodesQuery::default()))?)
 }
 
 fn read(admin: &Admin, body: &str) -> Result<ClusterPage, CtlError> {

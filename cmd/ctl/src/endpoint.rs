@@ -5,6 +5,7 @@
 use super::error::CtlError;
 use super::server::Server;
 use bifro_access::auth::http_client::{CallError, Caller, cause, is_tls_failure};
+use bifro_api_types::cluster::Done;
 use bifro_api_types::request::{Encoded, Request};
 use bifro_api_types::{Endpoint as Route, PREFIX, Problem};
 use bifro_core::timing::api::CTL_TIMEOUT;
@@ -26,6 +27,9 @@ pub(crate) struct Admin {
     /// or 127.0.0.1:9091. The key comes from BIFROCTL_KEY, or `key` in that file.
     #[arg(long, visible_alias = "admin", global = true)]
     pub(crate) url: Option<String>,
+    /// Replaces the key from the environment or the file.
+    #[arg(skip)]
+    pub(crate) key: Option<String>,
 }
 
 /// `bifroctl.toml`.
@@ -91,6 +95,10 @@ pub(crate) struct Endpoint {
 }
 
 impl Admin {
+    pub(crate) const fn at(url: String) -> Self {
+        Self { url: Some(url), key: None }
+    }
+
     pub(crate) fn open(&self) -> Result<Endpoint, CtlError> {
         let settings = Settings::load()?;
         let url = self.url.as_deref().or(settings.url.as_deref()).unwrap_or(DEFAULT_URL).trim().trim_end_matches('/');
@@ -99,7 +107,7 @@ impl Admin {
         let server = if is_direct { Server::parse_admin(url).map_err(wrong)?.to_string() } else { url.to_owned() };
         let base = if is_direct { format!("http://{server}") } else { server.clone() };
         Url::parse(&base).map_err(|error| wrong(error.to_string()))?;
-        let key = settings.key.map(|key| key.trim().to_owned());
+        let key = self.key.clone().or(settings.key).map(|key| key.trim().to_owned());
         if key.as_ref().is_some_and(|key| !key.bytes().all(|byte| byte.is_ascii_graphic())) {
             return Err(CtlError::Usage("the API key has a space or another odd character: copy it again".to_owned()));
         }
@@ -113,12 +121,18 @@ impl Admin {
         Ok(Endpoint { server, is_direct, ..Endpoint::new(base, key, caller)? })
     }
 
-    /// Sends a request without a body, and returns the answer.
-    pub(crate) fn ask(&self, method: Method, path: &str) -> Result<String, CtlError> {
-        self.open()?.fetch(method, path, "")
+    /// Asks a probe, such as `/readyz`, and returns its answer.
+    pub(crate) fn probe(&self, path: &str) -> Result<String, CtlError> {
+        self.open()?.fetch(Method::GET, path, "")
     }
 
-    /// The same for an answer in JSON, which is to be `what`.
+    /// Calls a route that carries out a command, and returns the outcome as a line of text.
+    pub(crate) fn command<E: Route<Answer = Done>>(&self, route: E, request: &E::Request) -> Result<String, CtlError> {
+        let Done { detail } = self.read("result", &self.open()?.send(route, request)?)?;
+        Ok(detail + "\n")
+    }
+
+    /// Parses an answer in JSON, which is to be `what`.
     pub(crate) fn read<T: serde::de::DeserializeOwned>(&self, what: &str, body: &str) -> Result<T, CtlError> {
         serde_json::from_str(body)
             .or_else(|error| Err(self.open()?.fault(format!("its answer is not a {what} ({error})"))))
@@ -202,7 +216,7 @@ impl Endpoint {
             Ok(Problem { detail, field, .. }) => {
                 CtlError::Problem { status, detail: field.map_or_default(|field| field + ": ") + &detail }
             }
-            // The older routes explain in plain text.
+            // Probes explain in plain text.
             _ if matches!(status, 400 | 404 | 409 | 503) && !text.is_empty() && !text.starts_with('<') => {
                 (if status == 404 { CtlError::NotFound } else { CtlError::Usage })(text.trim().to_owned())
             }

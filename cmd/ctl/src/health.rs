@@ -5,7 +5,6 @@ use super::endpoint::Admin;
 use super::error::CtlError;
 use super::{Console, load_config};
 use clap::Args;
-use reqwest::Method;
 use std::path::PathBuf;
 
 /// Asks a node whether it is alive.
@@ -29,9 +28,9 @@ impl HealthArgs {
         if admin.is_empty() {
             return Err(CtlError::Usage("the node has no admin endpoint to ask: set admin.bind".to_owned()));
         }
-        let admin = Admin { url: Some(admin) };
-        let health = admin.ask(Method::GET, "/healthz")?;
-        print(console, &if self.ready { admin.ask(Method::GET, "/readyz")? } else { health })
+        let admin = Admin::at(admin);
+        let health = admin.probe("/healthz")?;
+        print(console, &if self.ready { admin.probe("/readyz")? } else { health })
     }
 
     /// An address such as 0.0.0.0 needs no translation: Linux connects it to loopback.

@@ -71,7 +71,7 @@ enum Command {
     /// Show what each node does.
     #[command(subcommand)]
     Service(service::ServiceCommand),
-    /// Check this machine for a node: exit code 1 if one could not start.
+    /// Check this machine for a node: exit code 1 if one could not start, or would lose its data.
     Doctor(doctor::DoctorArgs),
     /// Ask a node whether it is alive or ready: exit code 0 if so, otherwise 1.
     Health(health::HealthArgs),

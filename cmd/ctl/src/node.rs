@@ -5,11 +5,11 @@ use super::cluster::{ClusterArgs, page, print, ranges};
 use super::endpoint::Admin;
 use super::error::CtlError;
 use super::progress::Progress;
-use bifro_api_types::cluster::LoadPage;
+use bifro_api_types::cluster::{LoadPage, NodeName, NodeNames, Removal, route};
 use bifro_api_types::ranges::STRAGGLING;
+use bifro_api_types::request::Body;
 use bifro_core::ids::NodeId;
 use clap::{Args, Subcommand};
-use reqwest::Method;
 use std::time::Duration;
 
 /// Interval between polls of a draining node.
@@ -73,20 +73,16 @@ impl NodeCommand {
             Self::CanStop { nodes, reserve, admin } => print(console, &can_stop(admin, nodes, *reserve)?),
             Self::Drain { node, no_wait } => {
                 let id = node.id(console)?;
-                print(console, &send_command(&node.admin, &id, "drain")?)?;
+                print(console, &node.admin.command(route::DrainNode, &Body(NodeName { node: id.clone() }))?)?;
                 if *no_wait { Ok(()) } else { watch(console, &node.admin, &id) }
             }
             Self::Undrain { node } => {
                 let id = node.id(console)?;
-                print(console, &send_command(&node.admin, &id, "undrain")?)
+                print(console, &node.admin.command(route::UndrainNode, &Body(NodeName { node: id }))?)
             }
             Self::Remove { node, lost, force, admin } => {
-                let command = match (lost, force) {
-                    (true, true) => "remove?lost&force",
-                    (true, false) => "remove?lost",
-                    (false, _) => "remove",
-                };
-                print(console, &send_command(admin, &parse_node_id(node)?, command)?)
+                let removal = Removal { node: parse_node_id(node)?, lost: *lost, force: *force };
+                print(console, &admin.command(route::RemoveNode, &Body(removal))?)
             }
         }
     }
@@ -124,7 +120,7 @@ pub(crate) fn can_stop(admin: &Admin, nodes: &[String], reserves: bool) -> Resul
         return Err(CtlError::NotFound(format!("there is no node {id}: `bifroctl cluster` shows them")));
     }
     if reserves {
-        return send_command(admin, &ids.join(","), "reserve-stop");
+        return admin.command(route::ReserveStop, &Body(NodeNames { nodes: ids }));
     }
     let (mut report, names) = (ranges(admin)?, ids.join(" "));
     if report.has_stragglers() {
@@ -144,10 +140,6 @@ pub(crate) fn can_stop(admin: &Admin, nodes: &[String], reserves: bool) -> Resul
 pub(crate) fn parse_node_id(node: &str) -> Result<String, CtlError> {
     let wrong = |_| CtlError::Usage(format!("{node:?} is not a node id: `bifroctl cluster` shows them"));
     node.parse().map(|id: NodeId| id.to_string()).map_err(wrong)
-}
-
-pub(crate) fn send_command(admin: &Admin, node: &str, command: &str) -> Result<String, CtlError> {
-    admin.ask(Method::POST, &format!("/cluster/nodes/{node}/{command}"))
 }
 
 /// Prints a node's remaining replicas and connections until it is drained.

@@ -1,14 +1,14 @@
 //! `bifroctl range`: ranges with their leaders and replicas, through the admin endpoint of any node.
 
 use super::Console;
-use super::cluster::{print, ranges};
+use super::cluster::{self, check_answered, print, ranges};
 use super::endpoint::Admin;
 use super::error::CtlError;
 use super::node::parse_node_id;
-use bifro_api_types::ranges::{Leaderless, RangePage, RangesPage};
+use bifro_api_types::ranges::{Leaderless, Leadership, RangePage, RangesPage, Recovery, route};
+use bifro_api_types::request::Body;
 use bifro_core::ids::{RangeId, RangeKind};
 use clap::{Args, Subcommand, ValueEnum};
-use reqwest::Method;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RangeCommand {
@@ -98,12 +98,15 @@ impl RangeCommand {
                 from.print(console, &page, details)
             }
             Self::Lead { range, node, admin } => {
-                let path = format!("/ranges/{}/lead/{}", parse_range(range)?, parse_node_id(node)?);
-                print(console, &admin.ask(Method::POST, &path)?)
+                let leadership = Leadership { range: parse_range(range)?, node: parse_node_id(node)? };
+                print(console, &admin.command(route::LeadRange, &Body(leadership))?)
             }
-            Self::Recover { range, admin, .. } => {
+            Self::Recover { range, accept_loss, admin, .. } => {
                 let range = range.as_deref().map_or(Ok("all".to_owned()), parse_range)?;
-                print(console, &admin.ask(Method::POST, &format!("/ranges/{range}/recover?accept-loss"))?)
+                print(
+                    console,
+                    &admin.command(route::RecoverRange, &Body(Recovery { range, accept_loss: *accept_loss }))?,
+                )
             }
         }
     }
@@ -131,7 +134,8 @@ impl Endpoint {
             let silent: String = page.silent.iter().map(|node| format!("{node} does not answer\n")).collect();
             text(page) + &silent
         };
-        print(console, &shown)
+        print(console, &shown)?;
+        check_answered(&cluster::page(&self.admin)?, &page.silent)
     }
 }
 

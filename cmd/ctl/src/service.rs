@@ -1,15 +1,16 @@
 //! `bifroctl service`: the services of each node with their reported state, and the traffic rules of tenants.
 
 use super::Console;
-use super::cluster::{page, print};
+use super::cluster::{check_answered, page, print};
 use super::endpoint::Admin;
 use super::error::CtlError;
-use bifro_api_types::cluster::{LoadPage, NodePage, PlacePage, RulePage, TrafficPage};
+use bifro_api_types::cluster::{LoadPage, NodePage, PlacePage, RulePage, TrafficPage, TrafficRule, route};
+use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_core::roles::Roles;
-use bifro_core::traffic::Service;
+use bifro_core::traffic::{Service, Weights};
 use clap::{Args, Subcommand};
-use reqwest::Method;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
@@ -72,27 +73,29 @@ impl ServiceCommand {
         match self {
             Self::List { admin, json } => list(console, admin, *json),
             Self::Traffic { admin, json } => {
-                let body = admin.ask(Method::GET, "/traffic")?;
+                let body = admin.open()?.send(route::ListTraffic, &Query(Nothing {}))?;
                 let text =
                     if *json { format!("{body}\n") } else { traffic(&admin.read("list of traffic rules", &body)?) };
                 print(console, &text)
             }
-            Self::Direct { service, groups, rule } => rule.submit(console, service, Some(&groups.join(" "))),
-            Self::Undirect { service, rule } => rule.submit(console, service, None),
+            Self::Direct { service, groups, rule } => rule.submit(console, service, weights(groups)?),
+            Self::Undirect { service, rule } => rule.submit(console, service, BTreeMap::new()),
         }
     }
 }
 
 impl RuleOptions {
-    fn submit(&self, console: &mut Console<'_>, service: &str, groups: Option<&str>) -> Result<(), CtlError> {
+    fn submit(&self, console: &mut Console<'_>, service: &str, groups: BTreeMap<String, u8>) -> Result<(), CtlError> {
         let service = service.parse::<Service>().map_err(|problem| CtlError::Usage(problem.to_string()))?;
-        let query = [("tenants", Some(&*self.tenants)), ("groups", groups)];
-        let query = query.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        let place = format!("http://node/traffic/{}", service.name());
-        let place = reqwest::Url::parse_with_params(&place, query).expect("it has a host and a path");
-        let path = format!("{}?{}", place.path(), place.query().unwrap_or_default());
-        print(console, &self.admin.ask(Method::POST, &path)?)
+        let rule = TrafficRule { service: service.name().to_owned(), tenants: self.tenants.clone(), groups };
+        print(console, &self.admin.command(route::DirectTraffic, &Body(rule))?)
     }
+}
+
+/// Reads groups with their weights, such as `blue=9 green`.
+fn weights(groups: &[String]) -> Result<BTreeMap<String, u8>, CtlError> {
+    let weights = groups.join(" ").parse::<Weights>().map_err(|problem| CtlError::Usage(problem.to_string()))?;
+    Ok(weights.iter().map(|(group, weight)| (group.to_string(), weight)).collect())
 }
 
 fn traffic(page: &TrafficPage) -> String {
@@ -122,7 +125,8 @@ fn list(console: &mut Console<'_>, admin: &Admin, json: bool) -> Result<(), CtlE
         let header = line("NODE", "STATUS", "SERVICE", "STATE");
         header + &rows.iter().map(|row| line(row.node, row.status, row.service, &row.state)).collect::<String>()
     };
-    print(console, &text)
+    print(console, &text)?;
+    check_answered(&page, &[])
 }
 
 fn line(node: &str, status: &str, service: &str, state: &str) -> String {

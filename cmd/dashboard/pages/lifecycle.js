@@ -10,7 +10,7 @@ import { href } from "../route.js";
 import { visible } from "../text.js";
 
 const REPEAT_PAUSE_MS = 500;
-const TONES = { active: "good", suspended: "warn", deleting: "bad" };
+const TONES = { active: "good", suspended: "warn", deleting: "bad", deleted: "bad" };
 
 export const stateBadge = ({ state = "active" }) => html`<${Badge} tone=${TONES[state]}>${state}<//>`;
 
@@ -93,10 +93,10 @@ async function deleteTenant(tenant, progress) {
   progress.show?.(goesOn);
   // A request that nobody watches could delete the next owner of the name.
   while (progress.show) {
-    const { done, waiting_for, warning, unanswered } = await send("delete", "/tenant", { tenant });
+    const { done, waiting_for, unanswered } = await send("delete", "/tenant", { tenant });
     if (done) {
       if (progress.show !== null) location.assign(href("tenants"));
-      return outcome(`Deleted ${tenant}${warning ? `, but ${warning}` : ""}.`, { unanswered });
+      return outcome(`Deleted ${tenant}.`, { unanswered });
     }
     progress.show?.(waiting_for ? `${goesOn} It is waiting: ${short(waiting_for)}` : goesOn);
     await new Promise((resolve) => setTimeout(resolve, REPEAT_PAUSE_MS));

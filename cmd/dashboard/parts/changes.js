@@ -40,6 +40,8 @@ const REQUESTS = {
   "PATCH /user": ["changed the user", "tenants"],
   "DELETE /user": ["deleted the user", "tenants"],
   "PUT /rules": ["set rules in", "tenants"],
+  "POST /rules/add": ["added rules in", "tenants"],
+  "POST /rules/remove": ["removed rules in", "tenants"],
   "DELETE /rules": ["deleted rules in", "tenants"],
   "PATCH /plan": ["set the plan", "plans"],
   "DELETE /plan": ["deleted the plan", "plans"],

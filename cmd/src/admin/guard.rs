@@ -3,7 +3,8 @@
 //!
 //! A page can send cross-site commands without reading the responses; the browser then names the page in `Origin`. Or
 //! it can point its own name at the endpoint (DNS rebinding); that name then appears in `Host`. Scripts and `bifroctl`
-//! send no `Origin`, and use an address or a private name. Probes and metrics are not guarded.
+//! send no `Origin`, and use an address or a private name. Probes and metrics are served to such pages too, but
+//! without the names of tenants.
 
 use super::Context;
 use crate::api::{TOKEN_HEADER, problem};
@@ -30,6 +31,11 @@ pub(super) async fn guard(State(context): State<Arc<Context>>, request: Request,
         Err(why) if request.uri().path().starts_with(PREFIX) => problem::response(Problem::forbidden(why)),
         Err(why) => (StatusCode::FORBIDDEN, why + "\n").into_response(),
     }
+}
+
+/// Whether a foreign web page may be able to read the response.
+pub(super) fn is_foreign(context: &Context, headers: &HeaderMap) -> bool {
+    check(&Method::GET, headers, &context.hosts, context.has_tls).is_err()
 }
 
 /// # Errors

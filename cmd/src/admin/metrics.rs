@@ -2,12 +2,12 @@
 //!
 //! Series are bounded: metrics times shards, kinds of events, resources times (`tenant_metrics_max` + 1).
 
-use super::AdminState;
 use super::process::Reading;
 use super::queue_metrics::QueueCollector;
 use super::session_metrics::SessionCollector;
+use super::{AdminState, Context};
 use bifro_cluster::{UnderlayMetrics, View};
-use bifro_control::{ApiMetrics, Control};
+use bifro_control::ApiMetrics;
 use bifro_core::metrics::{BUCKETS_US, Histogram, Kind, ShardMetrics, TenantTraffic};
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::TenantName;
@@ -20,26 +20,38 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::Arc;
+use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
 /// Each shard counts the same things here, so a sum would count them several times.
 const OF_THE_CLUSTER: [&str; 2] = ["ranges_unled", "nodes_unheard"];
 
 /// The label for the sum of all tenants that are not listed individually, and the one if a tenant has that name.
-const OTHER: &str = "other";
+pub(super) const OTHER: &str = "other";
 const OTHER_IF_TAKEN: &str = "$other";
+
+/// Whether the reader may learn the names of tenants, sessions, queues and connectors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Names {
+    Shown,
+    Hidden,
+}
+
+/// The label of something whose name is hidden. It keeps its series, so that its alerts still fire.
+pub(super) fn pseudonym(name: impl Hash) -> String {
+    // With a secret key, nobody can test a guessed name against the hash.
+    static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    format!("hidden-{:016x}", KEY.hash_one(name))
+}
 
 /// The page as of now.
 ///
 /// # Errors
 /// Formatting failed, which only a bug in an encoder can cause.
-pub(super) fn encode(
-    state: &AdminState,
-    control: &Control,
-    tenant_metrics_max: usize,
-    per_shard: bool,
-) -> Result<String, fmt::Error> {
+pub(super) fn encode(context: &Context, names: Names, per_shard: bool) -> Result<String, fmt::Error> {
+    let Context { state, control, .. } = context;
+    let tenant_metrics_max = if names == Names::Shown { context.tenant_metrics_max } else { 0 };
     let mut registry = Registry::default();
     registry.register_collector(Box::new(ProcessCollector));
     let node = registry.sub_registry_with_prefix("bifro");
@@ -54,8 +66,9 @@ pub(super) fn encode(
         node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone(), view)));
     }
     node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(control.current_metrics())));
-    node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(control.partitions())));
-    node.sub_registry_with_prefix("session").register_collector(Box::new(SessionCollector(control.filling_sessions())));
+    node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(control.partitions(), names)));
+    let sessions = SessionCollector(control.filling_sessions(), names);
+    node.sub_registry_with_prefix("session").register_collector(Box::new(sessions));
     node.register_collector(Box::new(NodeCollector { state: state.clone(), tenant_metrics_max, per_shard }));
     node.register_collector(Box::new(state.certificates.clone()));
     node.register_collector(Box::new(TenantCollector::new(state, tenant_metrics_max)));

@@ -5,7 +5,6 @@
 //! | [`server`] | accepts connections, with TLS or without, and limits them |
 //! | [`guard`] | refuses requests from foreign web pages |
 //! | [`monitoring`] | `/healthz`, `/foundedz`, `/readyz` and `/metrics` |
-//! | [`older`] | `/cluster`, `/ranges` and `/traffic` |
 //!
 //! [`crate::api`] has `/api/v1` and the dashboard's files.
 
@@ -13,7 +12,6 @@ mod exposition;
 mod guard;
 mod metrics;
 mod monitoring;
-mod older;
 mod process;
 mod queue_metrics;
 mod server;
@@ -151,11 +149,11 @@ pub(crate) fn start_with(config: &AdminConfig, state: AdminState, control: Arc<C
         address
     };
     let all = |address| {
-        let (router, control) = (router(&context, config.metrics_need_key), Some(context.control.clone()));
+        let (router, control) = (router(&context), Some(context.control.clone()));
         serve("admin.bind", address, router, tls.clone(), ADMIN_CONNECTIONS_MAX, control)
     };
     let monitoring = |address| {
-        let router = monitoring::probes().merge(monitoring::metrics_route()).with_state(context.clone());
+        let router = monitoring::probes().merge(monitoring::full_metrics()).with_state(context.clone());
         serve("admin.monitoring_bind", address, router, None, MONITORING_CONNECTIONS_MAX, None)
     };
     let address = config.bind.map(all).transpose()?;
@@ -170,15 +168,10 @@ pub(crate) fn start_with(config: &AdminConfig, state: AdminState, control: Arc<C
     Ok(AdminHandle { address, monitoring_address, tls, runtime: handle, stop: Some(stop), thread: Some(thread) })
 }
 
-fn router(context: &Arc<Context>, metrics_need_key: bool) -> Router {
+fn router(context: &Arc<Context>) -> Router {
     let api = Api::new(context.control.clone());
-    let (mut with_key, mut open) =
-        (older::routes(context.control.clone()).merge(api::router(api.clone())), monitoring::probes());
-    match metrics_need_key {
-        true => with_key = with_key.merge(monitoring::metrics_route()),
-        false => open = open.merge(monitoring::metrics_route()),
-    }
-    let for_browsers = with_key
+    let open = monitoring::probes().merge(monitoring::guarded_metrics());
+    let for_browsers = api::router(api.clone())
         .route_layer(from_fn_with_state(api.clone(), api::guard))
         .merge(api::oidc::router(api))
         .route("/dashboard/{*name}", get(api::dashboard_files::file))
@@ -203,14 +196,6 @@ fn list_of_routes() -> String {
 /healthz            is the node alive
 /foundedz           does it know its cluster
 /readyz             does it accept clients
-/cluster            the nodes of the cluster
-/cluster?loads      and the load of each
-/ranges             the ranges with their replicas
-/traffic            traffic rules and groups of nodes
-
-POST /ranges/RANGE/lead/ID, /ranges/RANGE/recover: `bifroctl range`
-POST /traffic/SERVICE: `bifroctl service direct`
-POST /cluster/nodes/ID/drain, undrain, reserve-stop and remove: `bifroctl node`
 "
     )
 }

@@ -1,16 +1,31 @@
-//! The probes and the metrics. They need no key and never wait for the API, unless `admin.metrics_need_key` is set.
+//! The probes and the metrics. They need no key, and never wait for a turn of the API.
+//!
+//! Customers may reach `admin.bind`. So there, only operators see the names of tenants, queues and connectors.
 
-use super::{Context, exposition, metrics};
-use axum::Router;
+use super::metrics::{self, Names};
+use super::{Context, exposition, guard};
+use crate::api::{Connection, credentials, problem};
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
+use bifro_api_types::{Access, Problem};
+use bifro_control::api_keys::Permissions;
 use bifro_control::cells::Phase;
 use std::sync::Arc;
 
-pub(super) fn metrics_route() -> Router<Arc<Context>> {
-    Router::new().route("/metrics", get(metrics_page))
+/// The metrics for `admin.monitoring_bind`.
+pub(super) fn full_metrics() -> Router<Arc<Context>> {
+    let page = async |State(context): State<Arc<Context>>, headers: HeaderMap, Query(query): Query<MetricsQuery>| {
+        metrics_page(&context, &headers, &query, Names::Shown)
+    };
+    Router::new().route("/metrics", get(page))
+}
+
+/// The metrics for `admin.bind`.
+pub(super) fn guarded_metrics() -> Router<Arc<Context>> {
+    Router::new().route("/metrics", get(guarded_metrics_page))
 }
 
 /// HAProxy checks with OPTIONS unless it is told otherwise.
@@ -33,13 +48,30 @@ enum Per {
     Shard,
 }
 
-async fn metrics_page(
+async fn guarded_metrics_page(
     State(context): State<Arc<Context>>,
+    Extension(connection): Extension<Arc<Connection>>,
     headers: HeaderMap,
     Query(query): Query<MetricsQuery>,
 ) -> Response {
+    match names_for(&context, &connection, &headers) {
+        Ok(names) => metrics_page(&context, &headers, &query, names),
+        Err(refusal) => problem::response(refusal),
+    }
+}
+
+/// A wrong key is refused, so that a mistake in the collector's settings shows at once.
+fn names_for(context: &Context, connection: &Connection, headers: &HeaderMap) -> Result<Names, Problem> {
+    let is_operator = match credentials::presented(headers) {
+        Some(key) => context.control.api_keys.authenticate(Some(key), false)?.require(Access::ClusterViewer).is_ok(),
+        None => credentials::is_local(connection, headers) && !guard::is_foreign(context, headers),
+    };
+    Ok(if is_operator { Names::Shown } else { Names::Hidden })
+}
+
+fn metrics_page(context: &Context, headers: &HeaderMap, query: &MetricsQuery, names: Names) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    match metrics::encode(&context.state, &context.control, context.tenant_metrics_max, query.per.is_some()) {
+    match metrics::encode(context, names, query.per.is_some()) {
         Ok(text) if exposition::prefers_openmetrics(accept) => {
             ([(header::CONTENT_TYPE, exposition::OPENMETRICS)], text).into_response()
         }

@@ -1,5 +1,6 @@
 //! The metrics of the partitions that this node leads.
 
+use super::metrics::{Names, OTHER, pseudonym};
 use bifro_api_types::queues::QueueState;
 use bifro_control::PartitionStatus;
 use prometheus_client::collector::Collector;
@@ -36,7 +37,18 @@ const COUNTERS: [Column; 5] = [
 ];
 
 #[derive(Debug)]
-pub(super) struct QueueCollector(pub(super) Arc<[PartitionStatus]>);
+pub(super) struct QueueCollector(pub(super) Arc<[PartitionStatus]>, pub(super) Names);
+
+impl QueueCollector {
+    fn labels(&self, status: &PartitionStatus) -> [(&'static str, String); 3] {
+        let (tenant, queue) = status.names();
+        let (tenant, queue) = match self.1 {
+            Names::Shown => (tenant.to_owned(), queue.to_owned()),
+            Names::Hidden => (OTHER.to_owned(), pseudonym((tenant, queue))),
+        };
+        [("tenant", tenant), ("queue", queue), ("partition", status.shown.index.to_string())]
+    }
+}
 
 impl Collector for QueueCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -48,13 +60,12 @@ impl Collector for QueueCollector {
         // While a queue changes its layout, two partitions may have the same labels.
         bifro_core::sort::by_key(&mut listed, |it| (it.names(), it.shown.index));
         listed.dedup_by_key(|it| (it.names(), it.shown.index));
+        let labels = Vec::from_iter(listed.iter().map(|status| self.labels(status)));
         let gauges = GAUGES.iter().map(|column| (MetricType::Gauge, column));
         for (kind, (name, help, read)) in gauges.chain(COUNTERS.iter().map(|column| (MetricType::Counter, column))) {
             let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-            for status in &listed {
-                let ((tenant, queue), partition) = (status.names(), status.shown.index.to_string());
-                let labels = [("tenant", tenant), ("queue", queue), ("partition", &partition)];
-                let mut series = metric.encode_family(&labels)?;
+            for (status, labels) in listed.iter().zip(&labels) {
+                let mut series = metric.encode_family(labels)?;
                 match kind {
                     MetricType::Counter => series.encode_counter::<NoLabelSet, _, f64>(&read(status), None)?,
                     _ => series.encode_gauge(&read(status))?,

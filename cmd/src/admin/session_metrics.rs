@@ -1,5 +1,6 @@
 //! The metrics of the sessions that fill up, among those that this node leads.
 
+use super::metrics::{Names, OTHER, pseudonym};
 use bifro_api_types::status::FillingSession;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -20,11 +21,11 @@ const GAUGES: [Column; 2] = [
 ];
 
 #[derive(Debug)]
-pub(super) struct SessionCollector(pub(super) Arc<[FillingSession]>);
+pub(super) struct SessionCollector(pub(super) Arc<[FillingSession]>, pub(super) Names);
 
 impl Collector for SessionCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut listed = Vec::from_iter(self.0.iter().map(|session| (labels_of(session), session)));
+        let mut listed = Vec::from_iter(self.0.iter().map(|session| (labels_of(session, self.1), session)));
         bifro_core::sort::by(&mut listed, |one, other| one.0.cmp(&other.0));
         listed.dedup_by(|one, other| one.0 == other.0);
         for (name, help, read) in GAUGES {
@@ -37,7 +38,11 @@ impl Collector for SessionCollector {
     }
 }
 
-fn labels_of(session: &FillingSession) -> [(&'static str, String); 3] {
-    [("tenant", &session.tenant), ("client_id", &session.client_id), ("user", &session.user)]
-        .map(|(label, name)| (label, name.chars().take(LABEL_CHARS_MAX).collect()))
+fn labels_of(session: &FillingSession, names: Names) -> [(&'static str, String); 3] {
+    let all = [&session.tenant, &session.client_id, &session.user];
+    let [tenant, client_id, user] = match names {
+        Names::Shown => all.map(|name| name.chars().take(LABEL_CHARS_MAX).collect()),
+        Names::Hidden => [OTHER.to_owned(), pseudonym(all), String::new()],
+    };
+    [("tenant", tenant), ("client_id", client_id), ("user", user)]
 }

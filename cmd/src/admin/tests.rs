@@ -115,11 +115,11 @@ fn web_pages_of_others_are_kept_out_but_for_monitoring() {
         answer.split(' ').nth(1).unwrap_or_default().to_owned()
     };
     let pointed = "Host: evil.example:9091\r\n";
-    assert_eq!(status("GET /cluster", pointed), "403");
+    assert_eq!(status("GET /api/v1/nodes", pointed), "403");
     for page in ["/metrics", "/healthz", "/foundedz", "/readyz"] {
         assert_ne!(status(&format!("GET {page}"), pointed), "403", "{page}");
     }
-    let command = "POST /traffic/mqtt?groups=blue%3D1";
+    let command = "POST /api/v1/nodes/rebalance";
     assert_eq!(status(command, "Host: 127.0.0.1:9091\r\nOrigin: https://evil.example\r\n"), "403");
     assert_eq!(status(command, "Host: 127.0.0.1:9091\r\n"), "409", "the node is alone");
 }
@@ -150,7 +150,7 @@ fn readiness_follows_the_phase() {
     let waits = "waits for its cluster: all of the seeds a:1, b:2 must be running, or one that has the cluster\n";
     assert_eq!(get(&admin, "/foundedz"), ("503".to_owned(), waits.to_owned()));
     assert_eq!(get(&admin, "/readyz").0, "503");
-    let (status, told) = get(&admin, "/cluster");
+    let (status, told) = get(&admin, "/api/v1/nodes");
     assert!(status == "503" && told.contains("has not joined"), "it is not alone: {status} {told}");
     readiness.enter(Phase::Starting);
     assert_eq!(get(&admin, "/foundedz"), ("200".to_owned(), "founded\n".to_owned()));
@@ -212,16 +212,16 @@ fn wrong_paths_and_methods_get_their_status() {
 #[test]
 fn rules_are_refused_in_words_and_a_node_that_is_alone_has_none() {
     let admin = endpoint(state());
-    assert_eq!(get(&admin, "/traffic"), ("200".to_owned(), r#"{"rules":[],"nodes":[]}"#.to_owned()));
-    for (request, status, told) in [
-        ("/traffic/mqtt?tenants=acme&groups=blue%3D9+green", "409", "this node is alone"),
-        ("/traffic/mqtt?groups=blue%3D0", "400", "a weight is 1 to 100"),
-        ("/traffic/mqtt?groups=", "400", "a rule names 1 to 8 groups"),
-        ("/traffic/dist?groups=blue", "400", "there are rules for mqtt and retain, and none for \"dist\""),
-        ("/traffic/mqtt?group=blue", "400", "unknown field"),
+    assert_eq!(get(&admin, "/api/v1/traffic"), ("200".to_owned(), r#"{"rules":[],"nodes":[]}"#.to_owned()));
+    for (rule, status, told) in [
+        (r#"{"service":"mqtt","tenants":"acme","groups":{"blue":9}}"#, "409", "this node is alone"),
+        (r#"{"service":"mqtt","groups":{"blue":0}}"#, "400", "a weight is 1 to 100"),
+        (r#"{"service":"dist","groups":{"blue":1}}"#, "400", "there are rules for mqtt and retain"),
+        (r#"{"service":"mqtt","group":"blue"}"#, "400", "unknown field"),
     ] {
-        let answer = exchange(&admin, format!("POST {request} HTTP/1.1\r\nHost: test\r\n\r\n").as_bytes());
-        assert!(answer.contains(status) && answer.contains(told), "{request}: {answer}");
+        let request = format!("PUT /api/v1/traffic HTTP/1.0\r\nContent-Length: {}\r\n\r\n{rule}", rule.len());
+        let answer = exchange(&admin, request.as_bytes());
+        assert!(answer.contains(status) && answer.contains(told), "{rule}: {answer}");
     }
 }
 
@@ -272,7 +272,7 @@ fn a_probe_gets_in_while_silent_connections_fill_the_endpoint() {
     let (status, page) = get(&admin, "/metrics");
     assert!(status == "200" && page.contains("\nbifro_api_connections_displaced_total 1\n"), "{page}");
     assert_eq!(silent[0].read(&mut [0]).ok(), Some(0), "the oldest has made room");
-    for (request, status) in [("OPTIONS /healthz", "200"), ("OPTIONS /readyz", "503"), ("GET /cluster", "404")] {
+    for (request, status) in [("OPTIONS /healthz", "200"), ("OPTIONS /readyz", "503"), ("GET /api/v1/nodes", "404")] {
         let mut stream = TcpStream::connect(admin.monitoring_address().expect("switched on")).expect("it listens");
         write!(stream, "{request} HTTP/1.0\r\n\r\n").expect("it reads");
         let answer = std::io::read_to_string(stream).expect("text");

@@ -9,7 +9,7 @@ use bifro_control::api_keys::ApiKeys;
 use bifro_events::clock;
 
 /// The key in `Authorization`. With Basic it is the password, or the user name if there is no password.
-pub(super) fn presented(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn presented(headers: &HeaderMap) -> Option<String> {
     let value = String::from_utf8_lossy(headers.get(header::AUTHORIZATION)?.as_bytes());
     let (scheme, credentials) = value.trim().split_once(' ').unwrap_or_default();
     if !scheme.eq_ignore_ascii_case("basic") {
@@ -21,7 +21,7 @@ pub(super) fn presented(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Whether a request comes from this machine, and not through a proxy that says so.
-pub(super) fn is_local(connection: &Connection, headers: &HeaderMap) -> bool {
+pub(crate) fn is_local(connection: &Connection, headers: &HeaderMap) -> bool {
     let is_forwarded =
         ["forwarded", "x-forwarded-for", "x-real-ip", "via"].iter().any(|name| headers.contains_key(*name));
     connection.is_from_this_machine && !is_forwarded

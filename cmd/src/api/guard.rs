@@ -15,7 +15,7 @@ use bifro_access::lock;
 use bifro_access::turns::Turn;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{Access, PREFIX, Problem};
-use bifro_control::api_keys::Permissions;
+use bifro_control::api_keys::{Permissions, without_key};
 use bifro_control::local::Local;
 use bifro_control::queues::Arrival;
 use bifro_control::replication;
@@ -35,28 +35,16 @@ const KEYS_DAMAGED: &str = "this node's copy of the keys is damaged, and is bein
 
 /// Authenticates a request, waits for its turn, and audits it if it writes.
 pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
-    let (metrics, is_api) = (api.control.metrics(), request.uri().path().starts_with(PREFIX));
-    metrics.requests.add(is_api.into());
+    let metrics = api.control.metrics();
+    metrics.requests.add(1);
     let connection = request.extensions().get::<Arc<Connection>>().cloned().expect("the server adds it");
-    // Only requests that never need a key pass, so that an operator can still remove lost nodes.
-    if api.control.directory.damage().is_some() && (is_api || !is_local(&connection, request.headers())) {
-        return problem::response(Problem::unavailable(KEYS_DAMAGED));
-    }
     if may_change_queue(&request) {
         request.extensions_mut().insert(Arrival::now(&api.control));
     }
     replication::until_current(&api.control).await;
-    let key = key_of(request.headers(), &api.control.api_keys);
-    let who = match api.control.api_keys.authenticate(key, is_local(&connection, request.headers()), is_api) {
+    let who = match authenticate(&api, &connection, &request) {
         Ok(who) => who,
-        // The key may be one that this node has not fetched yet.
-        Err(_) if is_api && api.control.state().readiness.is_starting() => {
-            return problem::response(Problem::unavailable(STARTING));
-        }
-        Err(refusal) => {
-            metrics.requests_unauthorized.add(1);
-            return problem::response(refusal);
-        }
+        Err(refusal) => return problem::response(refusal),
     };
     // Its route admits it, because the limit depends on the tenant in its body.
     let awaits_reply =
@@ -65,7 +53,7 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
         metrics.requests_refused.add(1);
         return problem::response(refusal);
     }
-    let allowed = allow(&api, &who, &connection, &request);
+    let allowed = check_ready(&api, &request);
     request.extensions_mut().insert(who.clone());
     if request.method().is_safe() && !begins_export(request.uri()) {
         return run(allowed, request.map(|_| Body::empty()), next).await;
@@ -74,6 +62,22 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
     let (_caller, hung_up) = oneshot::channel();
     let written = tokio::spawn(write(api, connection, who, allowed, (request, next), awaits_reply.then_some(hung_up)));
     written.await.unwrap_or_else(|_| problem::response(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "see the log")))
+}
+
+fn authenticate(api: &Api, connection: &Connection, request: &Request) -> Result<Principal, Problem> {
+    let (control, is_local) = (&api.control, is_local(connection, request.headers()));
+    if control.directory.damage().is_some() {
+        // No key can be checked, but the repair may need the removal of lost nodes.
+        return (is_local && is_about_cluster(request)).then(without_key).ok_or(Problem::unavailable(KEYS_DAMAGED));
+    }
+    control.api_keys.authenticate(key_of(request.headers(), &control.api_keys), is_local).map_err(|refusal| {
+        // The key may be one that this node has not fetched yet.
+        if control.state().readiness.is_starting() {
+            return Problem::unavailable(STARTING);
+        }
+        control.metrics().requests_unauthorized.add(1);
+        refusal
+    })
 }
 
 /// Runs a request that is audited. With `hung_up`, it only waits for a reply, and ends when its caller has gone.
@@ -108,9 +112,18 @@ async fn write(
     response
 }
 
+/// The first part of the path below [`PREFIX`].
+fn resource(request: &Request) -> Option<&str> {
+    request.uri().path().strip_prefix(PREFIX)?.split('/').nth(1)
+}
+
 fn may_change_queue(request: &Request) -> bool {
-    let resource = request.uri().path().strip_prefix(PREFIX).and_then(|path| path.split('/').nth(1));
-    !request.method().is_safe() && matches!(resource, Some("queue" | "connector"))
+    !request.method().is_safe() && matches!(resource(request), Some("queue" | "connector"))
+}
+
+/// A node serves these routes while it starts, because it may be waiting for a lost node or range.
+fn is_about_cluster(request: &Request) -> bool {
+    matches!(resource(request), Some("nodes" | "ranges" | "traffic"))
 }
 
 /// An export changes nothing, but who has taken data or hashes is worth a line in the audit log.
@@ -125,22 +138,18 @@ fn begins_export(uri: &Uri) -> bool {
     is_export && query.all(|(name, _)| name != "cursor")
 }
 
-/// Each route of the API checks its own role. For the older routes that happens here.
-fn allow(api: &Api, who: &Principal, connection: &Connection, request: &Request) -> Result<(), Problem> {
-    let (is_api, is_safe) = (request.uri().path().starts_with(PREFIX), request.method().is_safe());
-    // A new node does not know yet whether its cluster has keys.
-    let may_need_key = !is_safe && who.id.is_none() && !is_local(connection, request.headers());
-    if (is_api || may_need_key) && api.control.state().readiness.is_starting() {
+fn check_ready(api: &Api, request: &Request) -> Result<(), Problem> {
+    if api.control.state().readiness.is_starting() && !is_about_cluster(request) {
         return Err(Problem::unavailable(STARTING));
     }
-    let makes_key = request.method() == Method::POST && request.uri().path().strip_prefix(PREFIX) == Some("/keys");
-    if (makes_key || may_need_key) && !api.control.freshness.has_compared() {
+    let makes_key = request.method() == Method::POST && resource(request) == Some("keys");
+    if makes_key && !api.control.freshness.has_compared() {
         return Err(Problem::unavailable(
             "this node has reached no other node since its start, so its keys may be out of date: start another \
              node, or remove the lost nodes on this node's machine",
         ));
     }
-    if is_api { Ok(()) } else { who.require(if is_safe { Access::ClusterViewer } else { Access::ClusterAdmin }) }
+    Ok(())
 }
 
 async fn run(allowed: Result<(), Problem>, request: Request, next: Next) -> Response {

@@ -7,7 +7,7 @@
 
 mod audit;
 mod connection;
-mod credentials;
+pub(crate) mod credentials;
 mod dashboard;
 mod guard;
 pub(crate) mod oidc;

@@ -21,6 +21,9 @@ pub enum StartError {
     /// The machine lacks something.
     #[error("this machine cannot run a node:{}", .0.iter().map(|lack| format!("\n  {lack}")).collect::<String>())]
     Machine(Vec<Lack>),
+    /// Settings that cannot work together.
+    #[error(transparent)]
+    Config(#[from] bifro_config::ConfigErrors),
     /// A listener.
     #[error(transparent)]
     Listener(#[from] ListenerError),

@@ -77,6 +77,7 @@ pub fn check(loaded: &Loaded) -> Result<(), StartError> {
 }
 
 fn check_files(loaded: &Loaded) -> Result<(), StartError> {
+    loaded.check_effects()?;
     let descriptors = Arc::new(Descriptors::new(0));
     for listener in &loaded.config.listener {
         listeners::settings(listener, &descriptors)?;
@@ -95,7 +96,6 @@ fn check_files(loaded: &Loaded) -> Result<(), StartError> {
 }
 
 fn warn_of_config(loaded: &Loaded) {
-    bifro_config::warnings(loaded).iter().for_each(|warning| tracing::warn!("{warning}"));
     let chains = loaded.config.listener.iter().zip(loaded.auth_chains());
     let closed: Vec<_> = chains.filter(|(_, chain)| chain.is_empty()).map(|(one, _)| listeners::name(one)).collect();
     if !closed.is_empty() {
@@ -119,6 +119,7 @@ struct ShardSeed {
 /// # Errors
 /// Why it could not start.
 pub fn run(loaded: Loaded) -> Result<(), StartError> {
+    loaded.check_effects()?;
     selfcheck::limits::spare_address_space();
     let shards = shard_count(&loaded);
     let logging = Arc::new(Logging::start(&loaded.config.log, usize::from(shards))?);

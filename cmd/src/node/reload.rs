@@ -96,6 +96,7 @@ impl Reloader {
     }
 
     fn try_reload(&mut self, next: &Loaded, logging: &Logging) -> Result<(), Box<dyn Error>> {
+        next.check_effects()?;
         let renewals = Renewals::of(&next.config);
         let certificates = self.load_certificates(&next.config)?;
         let admin_tls = crate::admin::load_certificates(&next.config.admin)?;

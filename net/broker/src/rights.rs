@@ -1,6 +1,6 @@
 //! Decides whether a will or a delayed message may still be published. Rights may have ended while it waited.
 //!
-//! A node that may lack a revocation holds such messages for a moment, in their order.
+//! A node that may lack a revocation holds such messages, in their order, until it has caught up.
 
 use super::Broker;
 use super::delayed::Due;
@@ -10,7 +10,6 @@ use bifro_core::message::Message;
 use bifro_core::plugin::{Action, Manner, Remnant};
 use bifro_core::ports::{InternalState, StoredPublish};
 use bifro_core::time::Instant;
-use bifro_core::timing::WILL_HELD_MAX;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,22 +34,23 @@ impl Broker {
             self.decide(message);
         } else {
             self.held.push_back((self.now, message));
+            self.metrics.publishes_awaiting_rights.set(self.held.len() as u64);
         }
     }
 
-    /// Decides the held messages for which this node has caught up, or has tried long enough.
+    /// Decides the held messages for which this node has caught up.
     pub(super) fn release_held(&mut self) {
         for _ in 0..RELEASED_PER_TURN {
             let Some(age) = self.held.front().map(|(since, _)| self.now.since(*since)) else { return };
             let is_current = self.clients.authorizer.is_current(age);
-            let Some((_, message)) = self.held.pop_front_if(|_| is_current || age >= WILL_HELD_MAX) else { return };
+            let Some((_, message)) = self.held.pop_front_if(|_| is_current) else { return };
+            self.metrics.publishes_awaiting_rights.set(self.held.len() as u64);
             let stored = match &message {
                 Undecided::Will(_, _, stored) => *stored,
                 Undecided::Delayed(due) => due.stored,
             };
             // The next leader may have it by now.
             if self.services().internal_state(stored) != InternalState::Gone {
-                self.metrics.will_check_timeouts.add((!is_current).into());
                 self.decide(message);
             }
         }

@@ -35,9 +35,9 @@ cluster:
   # Family of the pods' primary addresses: IPv4 or IPv6.
   ipFamily: IPv4
 
-# The admin key for the dashboard, `bifroctl` in the pods, and backups.
+# The admin key for the dashboard, `bifroctl` and the hooks in the pods, and backups.
 apiKey:
-  # A new installation generates one. Without a key, whoever reaches the admin port can drain and remove nodes.
+  # Generate one, and keep it. With false, set existingSecret or config.admin.key_file.
   create: true
   # Secret whose key `key` (16 characters or more) is used instead. Set it with Argo CD and `helm template`.
   existingSecret: ""
@@ -162,6 +162,9 @@ networkPolicy:
 serviceMonitor:
   enabled: false
   interval: 15s
+  # Secret whose key `key` is a cluster-wide API key; the role viewer is enough. Without it, the metrics hide the names
+  # of tenants and queues.
+  keySecret: ""
   # Labels by which your Prometheus selects ServiceMonitors.
   labels: {}
 # The alerts, for the Prometheus Operator.

@@ -16,9 +16,15 @@ fail() {
 
 has_systemd() { [ -d /run/systemd/system ]; }
 
+# Runs a copy of the new program, because the service's user may be unable to read this directory.
 accepts_its_files() {
+    candidate=$PREFIX/bin/$NAME.new
+    install -D -m 755 bin/$NAME $candidate
+    accepted=true
     systemd-run --quiet --wait --pipe --collect --uid $NAME --property EnvironmentFile=-/etc/default/$NAME \
-        $PREFIX/bin/$NAME --config $CONFIG --check-config </dev/null >/dev/null
+        $candidate --config $CONFIG --check-config </dev/null >/dev/null || accepted=false
+    rm $candidate
+    $accepted
 }
 
 copy_files() {
@@ -41,12 +47,13 @@ install_all() {
     getent passwd $NAME >/dev/null || useradd --system --user-group --home-dir $DATA --shell /usr/sbin/nologin $NAME
     [ -d $DATA ] || install -d -o $NAME -g $NAME -m 750 $DATA
     [ -e $CONFIG ] || install -D -m 644 etc/node.toml $CONFIG
+    # This comes first. Otherwise the next crash or reboot would start a program that refuses the files.
+    if $upgrade && has_systemd && systemctl --quiet is-active $NAME && ! accepts_its_files; then
+        fail "the new program refuses the configuration, so nothing was changed. Correct it, and run this again"
+    fi
     copy_files
     if has_systemd; then
         systemctl daemon-reload
-        if systemctl --quiet is-active $NAME && ! accepts_its_files; then
-            fail "the earlier program goes on running. Correct the file, then run: systemctl restart $NAME"
-        fi
         if $upgrade; then systemctl try-restart $NAME; else systemctl enable --now $NAME; fi
         echo "Installed. The configuration is $CONFIG; see systemctl status $NAME."
     else

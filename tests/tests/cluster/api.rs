@@ -122,6 +122,20 @@ fn a_node_that_was_frozen_refuses_a_key_that_was_revoked_meanwhile() {
 }
 
 #[test]
+fn a_node_that_was_frozen_admits_no_client_that_was_banned_meanwhile() {
+    let nodes = replicated(3);
+    nodes[2].signal(libc::SIGSTOP);
+    wait_for(&nodes[0], &["alive", "alive", "dead"]);
+    Api::of(&nodes[0]).ok("POST /bans", &json!({ "kind": "client_id", "value": "stolen" }));
+    nodes[2].signal(libc::SIGCONT);
+    let options = ConnectOptions::new(Version::V5, "stolen");
+    let mut attempts = std::iter::repeat_with(|| Client::open(nodes[2].tcp(), Version::V5).login(&options).err());
+    // The node may first refuse for other reasons, but it never admits the client.
+    let decided = attempts.by_ref().take(10_000).find(|refusal| refusal.is_none_or(|reason| reason == Reason::BANNED));
+    assert_eq!(decided, Some(Some(Reason::BANNED)));
+}
+
+#[test]
 fn a_node_that_restarts_without_the_others_names_them_and_makes_no_key() {
     let mut nodes = replicated(3);
     let away = nodes.remove(2).crash();

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 const FILES: [&str; 7] =
     ["admin.jsonl", "accounts.jsonl", "FORMAT", "NODE", "CLUSTER", "membership.toml", "peer-records.toml"];
+const AWAITING: &str = "bifro_publishes_awaiting_rights";
 const REPAIRED: &str = "bifro_api_files_repaired_total";
 
 #[derive(Clone, Copy, Debug)]
@@ -130,7 +131,7 @@ fn damaged_nodes_stay_closed_until_an_intact_one_is_back() {
         nodes[0].wait_for_log("the damage", |line| line.contains("accounts.jsonl is missing"));
         assert_eq!(http::get(address, "/readyz").status, 503);
         assert_eq!(http::get(address, "/api/v1/keys").status, 503);
-        let from_afar = b"GET /cluster HTTP/1.1\r\nHost: localhost\r\nVia: proxy\r\nConnection: close\r\n\r\n";
+        let from_afar = b"GET /api/v1/nodes HTTP/1.1\r\nHost: localhost\r\nVia: proxy\r\nConnection: close\r\n\r\n";
         assert_eq!(http::send(address, from_afar).status, 503);
         assert_eq!(http::metric_values(address, "/metrics", "bifro_api_files_damaged"), [2.0]);
         // Together they win elections, but they do not know the limits of tenants.
@@ -149,7 +150,7 @@ fn damaged_nodes_stay_closed_until_an_intact_one_is_back() {
 }
 
 #[test]
-fn a_will_does_not_wait_for_ever_for_users_that_its_node_cannot_fetch() {
+fn a_will_waits_until_its_node_has_fetched_the_users() {
     let bind = free_address();
     let config = format!("{USERS_LISTENER}{}", table(bind, &[bind], ""));
     let node = Broker::start_with(1, &config, &[("cluster.secret", SECRET)]);
@@ -158,16 +159,25 @@ fn a_will_does_not_wait_for_ever_for_users_that_its_node_cannot_fetch() {
     let will = Some(("will".to_owned(), vec![1], QoS::AtLeastOnce, false, Vec::new()));
     let options = ConnectOptions { will, ..ConnectOptions::new(Version::V5, "meter") };
     let _client = Device::add(&Api::of(&nodes[0]), "default", "meter").connect_with(nodes[0].tcp(), options).unwrap();
-    let crashed = Vec::from_iter(nodes.into_iter().map(Broker::crash)).remove(0);
+    let mut all = Vec::from_iter(nodes.into_iter().map(Broker::crash));
+    let (front, crashed) = (all.remove(1), all.remove(0));
     let address = fix_admin_address(&crashed);
     Harm::Delete.apply(&crashed.dir, "accounts.jsonl");
     let (node, began) = (crashed.begin_again(), Instant::now());
     node.wait_for_log("the damage", |line| line.contains("accounts.jsonl is missing"));
-    while http::metric_values(address, "/metrics", "bifro_will_check_timeouts_total") != [1.0] {
-        assert!(began.elapsed() < 6 * PATIENCE, "the will still waits");
+    while http::metric_values(address, "/metrics", AWAITING) != [1.0] {
+        assert!(began.elapsed() < 6 * PATIENCE, "the will is not due");
         std::thread::sleep(bifro_tests::POLL);
     }
-    assert_eq!(http::metric_values(address, "/metrics", "bifro_dropped_wills_total"), [0.0]);
+    // Longer than any time limit of a will or a CONNECT.
+    let since = Instant::now();
+    while since.elapsed() < bifro_core::timing::WILL_AWAITED_MAX {
+        assert_eq!(http::metric_values(address, "/metrics", AWAITING), [1.0]);
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    let (_front, node) = (front.begin_again(), node.until_ready());
+    node.wait_for_metric(AWAITING, |waiting| waiting == 0.0);
+    assert_eq!(node.metric("bifro_dropped_wills_total"), 0.0);
 }
 
 #[test]
@@ -262,7 +272,7 @@ fn a_single_node_changes_nothing_until_it_is_salvaged() {
     Harm::Delete.apply(&stopped.dir, "admin.jsonl");
     assert!(run(&stopped, &[], 1).contains("admin.jsonl is missing"));
     run(&stopped, &["--salvage"], 0);
-    let from_afar = b"GET /ranges HTTP/1.1\r\nHost: localhost\r\nVia: proxy\r\nConnection: close\r\n\r\n";
+    let from_afar = b"GET /api/v1/ranges HTTP/1.1\r\nHost: localhost\r\nVia: proxy\r\nConnection: close\r\n\r\n";
     assert_eq!(http::send(stopped.restart().address("admin"), from_afar).status, 401);
 }
 

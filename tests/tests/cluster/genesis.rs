@@ -257,7 +257,7 @@ fn a_node_that_keeps_nothing_is_given_no_replica_and_finds_sessions_on_the_other
     leave_sessions(&guest, 2);
     publish_to_all(&guest, "p", "kept");
     std::thread::sleep(3 * PLACEMENT_INTERVAL);
-    let ranges = bifro_tests::http::get(host.address("admin"), "/ranges").body;
+    let ranges = bifro_tests::http::get(host.address("admin"), "/api/v1/ranges").body;
     assert!(ranges.contains(&id(&host)) && !ranges.contains(&id(&guest)), "{ranges}");
     assert_eq!(host.metric("bifro_ranges_moving"), 0.0);
     let guest = guest.crash().restart();

@@ -16,7 +16,7 @@ pub(crate) const SESSIONS: u32 = 128;
 fn until_leaderless(node: &Broker, wanted: impl Fn(&Value) -> bool) {
     let deadline = Instant::now() + 4 * PATIENCE;
     loop {
-        let page: Value = serde_json::from_str(&http::get(node.address("admin"), "/ranges").body).expect("JSON");
+        let page: Value = serde_json::from_str(&http::get(node.address("admin"), "/api/v1/ranges").body).expect("JSON");
         if wanted(&page["leaderless"]) {
             return;
         }

@@ -19,7 +19,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// So many nodes, each in a namespace of its own. They end with this.
@@ -27,6 +27,8 @@ pub(crate) struct Network {
     nodes: u32,
     /// The names of namespaces are shared by the whole machine.
     name: String,
+    /// The API key, once there is one.
+    key: OnceLock<String>,
 }
 
 impl Network {
@@ -36,8 +38,8 @@ impl Network {
         if !has(&["bash", "find", "grep", "sed"]) || !own_network() {
             return None;
         }
-        let network =
-            Self { nodes, name: format!("t{:x}-{}-", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)) };
+        let name = format!("t{:x}-{}-", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let network = Self { nodes, name, key: OnceLock::new() };
         network.script(&["up", &nodes.to_string()]);
         network.wait_for(|_| nodes as usize, |_| 0);
         Some(network)
@@ -50,6 +52,7 @@ impl Network {
         command.env("BIFRO_CLUSTER_ATTACHED", "1");
         command.env("BIFRO_CLUSTER", &self.name).env("BIFRO_CLUSTER_NETWORK", "10.78.0");
         command.env("BIFRO_URING", binaries().join("bifro-uring")).env("BIFROCTL", binaries().join("bifroctl"));
+        command.env("BIFROCTL_KEY", self.key.get().map_or("", String::as_str));
         let for_users = USERS_LISTENER.replace("127.0.0.1:0", "0.0.0.0:1884");
         command.env("BIFRO_CLUSTER_SETTINGS", format!("{LONG_QUEUES}[store]\nranges = {RANGES}\n{for_users}"));
         command
@@ -77,13 +80,21 @@ impl Network {
         batches.into_iter().for_each(|(mut ip, _)| assert!(ip.wait().expect("ip ends").success()));
     }
 
+    /// Makes the API key, which requests from the test's own machine need.
+    pub(crate) fn add_key(&self) -> String {
+        let key = self.ctl(1, &["keys", "add", "root", "--role", "admin"]);
+        self.key.get_or_init(|| key.trim().to_owned()).clone()
+    }
+
     /// What `bifroctl` prints on the machine of node `number`.
     pub(crate) fn ctl(&self, number: u32, arguments: &[&str]) -> String {
         let (namespace, admin) = (format!("{}{number}", self.name), format!("10.78.0.{number}:9091"));
         let mut command = self.command("ip");
         command.args(["netns", "exec", &namespace]).arg(binaries().join("bifroctl"));
         let output = command.args(arguments).args(["--admin", &admin]).output().expect("ip runs");
-        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        // 5 says that some nodes have not answered, which is usual here.
+        let is_done = matches!(output.status.code(), Some(0 | 5));
+        assert!(is_done, "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("it prints text")
     }
 

@@ -83,7 +83,7 @@ fn each_connection_is_in_the_history_once_and_in_order() {
     let address = SocketAddr::new(mqtt(1).ip(), 9091);
     let open = Api { address, key: None, headers: String::new() };
     assert_eq!(open.call("GET /clients", &json!({})).0, 401, "this is another machine");
-    let key = network.ctl(1, &["keys", "add", "test", "--role", "admin"]).trim().to_owned();
+    let key = network.add_key();
     let (mut stream, mut events) = (Api { key: Some(key), ..open }.stream("/streams/presence", &json!({})), Vec::new());
     let (settler, is_over) = (visit("settler", 3).expect("it is let in").0, AtomicBool::new(false));
     let (visits, killed_at) = std::thread::scope(|scope| {

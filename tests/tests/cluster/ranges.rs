@@ -12,10 +12,11 @@ use bifro_tests::release::until_served;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// `bifroctl range` by way of a node.
+/// `bifroctl range` by way of a node. A list counts as done even if some nodes are silent.
 pub(crate) fn range(by: &Broker, arguments: &[&str]) -> (bool, String) {
-    let admin = by.address("admin").to_string();
-    bifroctl(&[&["range"], arguments, &["--admin", &admin]].concat())
+    let output = Api::of(by).command(&[&["range"], arguments].concat()).output().expect("the tool runs");
+    let is_done = matches!(output.status.code(), Some(0 | 5));
+    (is_done, String::from_utf8_lossy(if is_done { &output.stdout } else { &output.stderr }).into_owned())
 }
 
 /// The ranges that `bifroctl range list` shows with these arguments.
@@ -172,4 +173,18 @@ fn a_range_keeps_its_leader_while_a_change_would_drop_queued_messages() {
     assert!(matches!(lead(), (false, told) if told.contains("QoS 0")));
     resume(&nodes[0], "absent").0.recv_publishes(90);
     assert!(lead().0);
+}
+
+#[test]
+fn the_exit_code_tells_that_a_node_is_silent() {
+    let mut nodes = replicated(3);
+    let commands: [&[&str]; 5] =
+        [&["cluster"], &["cluster", "--json"], &["range", "list"], &["range", "show", "inbox:0"], &["service", "list"]];
+    let api = Api::of(&nodes[0]);
+    commands.iter().for_each(|command| _ = api.ctl(command, 0));
+    let (lost, _crashed) = (id(&nodes[2]), nodes.remove(2).crash());
+    bifro_tests::cluster::wait_for(&nodes[0], &["alive", "alive", "dead"]);
+    for command in commands {
+        assert!(api.ctl(command, 5).contains(&format!("no answer from {lost}")), "{command:?}");
+    }
 }

@@ -51,7 +51,7 @@ fn a_user_that_is_deleted_while_a_node_is_down_or_frozen_is_refused_there_from_t
 fn a_node_that_is_cut_off_checks_secrets_and_refuses_a_deleted_one_once_it_is_back() {
     let Some(network) = Network::up(3) else { return };
     let address = |node: u32, port: u16| SocketAddr::from(([10, 78, 0, node as u8], port));
-    let key = Some(network.ctl(1, &["keys", "add", "root", "--role", "admin"]).trim().to_owned());
+    let key = Some(network.add_key());
     let api = |node| Api { address: address(node, 9091), key: key.clone(), headers: String::new() };
     let [deleted, stays] = ["a", "b"].map(|user| Device::add(&api(1), "acme", user));
     let disabled = Device::of(&api(1).ok("POST /users", &json!({ "tenant": "acme", "user": "d", "disabled": true })));
@@ -260,4 +260,24 @@ fn a_deletion_outlasts_the_node_that_began_it_and_the_next_owner_finds_nothing()
     client.expect_silence();
     let after = on(&nodes[0]).ok("GET /tenant", &json!({ "tenant": "acme2" }))["figures"].take();
     assert_eq!(["sessions", "retained"].map(|what| &after[what]), ["sessions", "retained"].map(|what| &before[what]));
+}
+
+#[test]
+fn rules_that_are_added_on_several_nodes_at_once_all_stay() {
+    let nodes = three_nodes();
+    let (api, acme) = (Api::of(&nodes[0]), json!({ "tenant": "acme" }));
+    let rule = |n: usize| format!("deny publish user=meter-{n} #");
+    std::thread::scope(|scope| {
+        for (n, api) in nodes.iter().map(Api::of).cycle().take(9).enumerate() {
+            scope.spawn(move || api.ctl(&["rules", "add", "--platform", "--tenant", "acme", &rule(n)], 0));
+        }
+    });
+    let check = |n: usize, code| {
+        api.ctl(&["access", "check", "publish", "t", "--tenant", "acme", "--user", &format!("meter-{n}")], code)
+    };
+    (0..9).for_each(|n| _ = check(n, 4));
+    api.ctl(&["rules", "remove", "--platform", "--tenant", "acme", &rule(3)], 0);
+    check(3, 0);
+    assert_eq!(api.list("/rules", &acme)[0]["rules"].as_array().map(Vec::len), Some(8));
+    assert!(api.ctl(&["rules", "remove", "--platform", "--tenant", "acme", &rule(3)], 3).contains("has no rule"));
 }

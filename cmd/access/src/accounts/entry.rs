@@ -39,6 +39,9 @@ const SCOPES: [(RuleScope, &str); 4] = [
 ];
 
 impl<'a> Key<'a> {
+    /// The beginning of all keys of [`Self::Total`].
+    pub const TOTALS: &'static str = "total/";
+
     /// `None` for a key of a later release.
     pub fn parse(key: &'a str) -> Option<Self> {
         let (kind, rest) = key.split_once('/')?;

@@ -61,6 +61,10 @@ impl Summary {
         self.users + self.lists > 0
     }
 
+    pub const fn has_rules(self) -> bool {
+        self.lists > 0
+    }
+
     fn join(self, other: Self, op: fn(u64, u64) -> u64) -> Self {
         Self {
             users: op(self.users, other.users),
@@ -72,7 +76,7 @@ impl Summary {
 }
 
 /// What a merge means for connected clients.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Consequences {
     pub revoked: RevokedUsers,
     /// Tenants in which some client has other rules now.

@@ -27,7 +27,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Logged for a listener whose chain is empty: at the start, and for each client that it refuses.
 pub const NO_PROVIDER: &str = "no authentication is configured: set BIFRO_AUTH__PASSWORD_FILE__PATH=FILE to \
@@ -93,6 +93,13 @@ pub(super) trait Provider: Send + Sync + fmt::Debug {
 pub(super) struct Tenancy {
     pub(super) users: Arc<dyn UserSource>,
     pub(super) registry: Arc<TenantRegistry>,
+    pub(super) screen: OnceLock<Box<dyn TenantScreen>>,
+}
+
+/// Decides whether a login may bring a tenant into being. It runs on shards, so it answers from memory.
+pub trait TenantScreen: Send + Sync + fmt::Debug {
+    /// Why the clients of `tenant` are refused, if they are.
+    fn objection(&self, tenant: &str) -> Option<String>;
 }
 
 /// A step and what is known about it, shared by everything that works on it.
@@ -146,6 +153,10 @@ impl Call {
     /// A tenant that is known to have users. The node remembers each name, so never pass one that a client has made up.
     pub(super) fn tenant(&self, name: &str) -> Option<Arc<TenantCtx>> {
         self.tenancy.as_ref()?.registry.intern(&name.into())
+    }
+
+    fn objection_to_tenant(&self, grant: &Grant) -> Option<String> {
+        self.tenancy.as_ref()?.screen.get()?.objection(grant.tenant.as_deref()?)
     }
 
     /// How many places it takes in a queue.
@@ -314,7 +325,20 @@ impl Run {
         }
         let provider = Arc::clone(self.chain.providers.get(self.next)?);
         self.next += 1;
-        Some(provider.attempt(&self.call))
+        Some(self.catch_up().unwrap_or_else(|| provider.attempt(&self.call)))
+    }
+
+    /// A node that may have missed a ban, a suspension or a change of users fetches it before it asks any provider.
+    fn catch_up(&self) -> Option<Attempt> {
+        let caught_up = self.call.users()?.catching_up().filter(|_| self.call.waits_first_time())?;
+        let call = self.call.clone();
+        Some(Attempt::Wait(Box::pin(async move {
+            if caught_up.await {
+                return Answer::Again;
+            }
+            call.explain("this node is still fetching the changes of rights that it has missed");
+            Answer::Refused(Refusal::Unavailable)
+        })))
     }
 
     /// Tries the providers in order until one decides or continues asynchronously.
@@ -368,6 +392,10 @@ impl Run {
             }
             Answer::Granted(grant) if self.is_disabled(&grant) => {
                 self.call.explain("the user is disabled");
+                Refusal::NotAuthorized
+            }
+            Answer::Granted(grant) if let Some(why) = self.call.objection_to_tenant(&grant) => {
+                self.call.explain(why);
                 Refusal::NotAuthorized
             }
             Answer::Granted(mut grant) => {

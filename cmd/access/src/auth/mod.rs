@@ -40,7 +40,7 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use self::chain::Reply;
+pub use self::chain::{Reply, TenantScreen};
 pub use self::client_id::ClientIdRule;
 pub use self::config::{AuthConfig, ProviderKind};
 pub use self::database::Drift;
@@ -130,9 +130,14 @@ impl AuthPlane {
 
     /// Connects it to the users and the quotas of a node.
     pub fn attached(self, users: Arc<dyn UserSource>, registry: Arc<TenantRegistry>) -> Self {
-        self.shared.tenancy.get_or_init(|| Arc::new(Tenancy { users, registry }));
+        self.shared.tenancy.get_or_init(|| Arc::new(Tenancy { users, registry, screen: OnceLock::new() }));
         self.shared.report_use_of_users();
         self
+    }
+
+    /// From now on, `screen` checks the tenant of each login. Call [`Self::attached`] first.
+    pub fn screen_tenants(&self, screen: Box<dyn TenantScreen>) {
+        self.shared.tenancy.get().expect("the plane is attached").screen.get_or_init(|| screen);
     }
 
     /// Reloads the configuration and its files. Steps in progress finish with the old providers. Returns the users who

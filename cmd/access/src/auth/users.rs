@@ -272,16 +272,6 @@ impl Users {
 impl Provider for Users {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         let (Some(login), Some(source)) = (Login::of(call), call.users()) else { return Attempt::Now(Answer::NotMine) };
-        if let Some(caught_up) = source.catching_up().filter(|_| call.waits_first_time()) {
-            let call = call.clone();
-            return Attempt::Wait(Box::pin(async move {
-                if caught_up.await {
-                    return Answer::Again;
-                }
-                call.explain("this node is still fetching the changes of users that it has missed");
-                Answer::Refused(Refusal::Unavailable)
-            }));
-        }
         let Some(user) = source.user(login.tenant, login.name) else {
             call.explain("has no such user");
             return Attempt::Now(Answer::NotMine);

@@ -77,13 +77,10 @@ pub struct KeyIndex {
     by_tenant: BTreeMap<Option<String>, BTreeSet<(String, String)>>,
     pub count: usize,
     pub cluster_admins: usize,
-    /// There is a record of a key, even if it is revoked or this release cannot read it.
-    pub has_history: bool,
 }
 
 impl KeyIndex {
     pub(super) fn add(&mut self, record: &Record) {
-        self.has_history |= record.key.starts_with(StoredKey::RECORDS);
         let Some((id, key)) = StoredKey::of(record) else { return };
         self.count += 1;
         self.cluster_admins += usize::from(key.is_cluster_admin());

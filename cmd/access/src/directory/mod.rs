@@ -38,9 +38,9 @@ pub const PLANS: &str = "plan/";
 /// A write would exceed a limit.
 #[derive(Debug, thiserror::Error)]
 pub enum Full {
-    #[error("a cluster keeps at most {RECORDS_MAX} bans, keys and settings, and deleted ones count for 30 days")]
+    #[error("a cluster keeps at most {RECORDS_MAX} bans, keys and settings, including deleted ones")]
     Cluster,
-    #[error("the tenant has used up its share of bans and keys; deleted bans count for 30 days")]
+    #[error("the tenant has used up its share of bans and keys, including deleted ones")]
     Tenant,
 }
 
@@ -159,7 +159,7 @@ impl Directory {
         records.starting_at("").for_each(|record| bans.add(record, now));
     }
 
-    /// Gives records versions that are newer than those known here.
+    /// Gives records versions that are newer than those known here, and at least their lifetimes.
     pub fn stamp(&self, new: &mut [Record], writer: NodeId, now: Timestamp) -> Result<(), Full> {
         let known = &self.tables().records;
         let added = new.iter().filter(|record| known.get(&record.key).is_none()).count();
@@ -174,8 +174,11 @@ impl Directory {
             return Err(Full::Tenant);
         }
         for record in new {
-            let before = known.get(&record.key).map_or(0, |known| known.version.0);
-            record.version = (now.0.max(before + 1), writer.0);
+            let replaced = known.get(&record.key);
+            record.version = (now.0.max(replaced.map_or(0, |replaced| replaced.version.0) + 1), writer.0);
+            if let Some(replaced) = replaced {
+                record.outlive(replaced);
+            }
         }
         Ok(())
     }
@@ -209,11 +212,6 @@ impl Directory {
     /// with a deletion could revive a record after the other nodes have forgotten that deletion.
     pub fn compact(&self) -> io::Result<()> {
         self.journal().map_or(Ok(()), |journal| journal.compact(self, self.len()))
-    }
-
-    /// Lost records may have been keys. From now on, the endpoint is as closed as after the last key was revoked.
-    pub fn assume_lost_keys(&self, now: Timestamp) {
-        self.merge(vec![Record::new(keys::StoredKey::record("lost"), &(), None)], now);
     }
 }
 

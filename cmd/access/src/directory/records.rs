@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// Bytes of records on one page, roughly.
 const PAGE_BYTES: usize = 1 << 20;
-/// How long a deletion is remembered, except that of a key. A node that is away for longer may revive the record.
+/// How long a deletion is remembered at least. It also outlives the record that it has deleted.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// One thing that an operator has set.
@@ -43,6 +43,11 @@ impl Record {
     /// A deletion is a record too, so that an old copy cannot revive what was deleted.
     pub fn deletion(key: String, now: Timestamp) -> Self {
         Self::new(key, &Value::Null, Some(now.after(REMEMBERED_FOR)))
+    }
+
+    /// Keeps this record as long as a node that is away can still have the one that it replaces.
+    pub(super) fn outlive(&mut self, replaced: &Self) {
+        self.forget_at = self.forget_at.zip(replaced.forget_at).map(|(own, other)| own.max(other));
     }
 
     /// Moves the time in its version back. Only the first record of a key may do that.

@@ -64,17 +64,16 @@ fn a_revoked_key_frees_its_name_and_is_not_forgotten() {
         created_at: Timestamp(0),
         created_by: String::new(),
     };
-    let state =
-        || directory.keys(|keys| (keys.count, keys.cluster_admins, keys.has_name_of(&key(None)), keys.has_history));
-    assert_eq!(state(), (0, 0, false, false));
+    let state = || directory.keys(|keys| (keys.count, keys.cluster_admins, keys.has_name_of(&key(None))));
+    assert_eq!(state(), (0, 0, false));
     write(&directory, Record::new(StoredKey::record("1"), &key(Some("acme")), None));
-    assert_eq!(state(), (1, 0, false, true));
+    assert_eq!(state(), (1, 0, false));
     write(&directory, Record::new(StoredKey::record("2"), &key(None), None));
-    assert_eq!((state(), directory.keys(|keys| keys.ids_of("acme"))), ((2, 1, true, true), ["1".to_owned()].into()));
+    assert_eq!((state(), directory.keys(|keys| keys.ids_of("acme"))), ((2, 1, true), ["1".to_owned()].into()));
     for id in ["1", "2"] {
         write(&directory, Record::new(StoredKey::record(id), &(), None));
     }
-    assert_eq!(state(), (0, 0, false, true));
+    assert_eq!(state(), (0, 0, false));
 }
 
 #[test]
@@ -96,4 +95,18 @@ fn the_keys_of_one_tenant_leave_records_to_other_tenants_and_to_the_platform() {
     let fits = |owner, n| directory.stamp(&mut [by(owner, n)], NodeId(1), Timestamp(0)).is_ok();
     assert_eq!([Some("loud"), Some("quiet"), None].map(|owner| fits(owner, u64::MAX)), [false, true, true]);
     assert!(fits(Some("loud"), 0), "it can still change what it has");
+}
+
+#[test]
+fn a_node_that_was_away_for_years_brings_back_nothing() {
+    let (directory, key) = (empty(), [bans::RECORDS, "c"].concat());
+    let years_later = Timestamp(0).after(100 * REMEMBERED_FOR);
+    write(&directory, ban(BanKind::ClientId, "c", None));
+    let (old_copy, _) = directory.page("");
+    write(&directory, Record::deletion(key, Timestamp(0)));
+    write(&directory, Record::new("brief".to_owned(), &true, Some(Timestamp(5))));
+    write(&directory, Record::deletion("brief".to_owned(), Timestamp(0)));
+    directory.forget(years_later);
+    assert!(directory.merge(old_copy, years_later).is_empty() && directory.bans().is_none());
+    assert_eq!(directory.len(), 1, "the deletion of a record that has ended anyway is forgotten");
 }

@@ -76,9 +76,9 @@ impl Outage {
         let missing = if 2 * unled >= ranges { missing + unseen } else { missing };
         if missing > present {
             let all = present + missing;
-            Some(format!("cut off from {missing} of the {all} nodes that hold replicas: /cluster says more"))
+            Some(format!("cut off from {missing} of the {all} nodes that hold replicas: `bifroctl cluster` says more"))
         } else if unled == ranges {
-            Some("no range of persistent sessions has a leader: /ranges says more".to_owned())
+            Some("no range of persistent sessions has a leader: `bifroctl range list` says more".to_owned())
         } else if is_starting && is_nobody_away && longest < FIRST_LEADERS {
             Some(format!("starting: {unled} of {ranges} ranges of persistent sessions have no leader yet"))
         } else {

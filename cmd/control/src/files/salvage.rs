@@ -16,9 +16,6 @@ pub fn run(dir: &Path, is_in_cluster: bool) -> io::Result<Vec<String>> {
     let directory = Directory::open(Some(dir), clock::now()).map_err(io::Error::other)?;
     let accounts = Accounts::open(Some(dir), clock::now()).map_err(io::Error::other)?;
     let fetched = Saved::open(Some(dir)).map_err(io::Error::other)?;
-    if directory.damage().is_some() {
-        directory.assume_lost_keys(clock::now());
-    }
     let owners: [(&dyn Journaled, _); 3] = [
         (&directory, "API keys, bans, queues and the settings of tenants"),
         (&accounts, "users and access rules"),

@@ -3,7 +3,7 @@
 use super::Answer;
 use crate::api_keys::{Permissions, hash, new_key};
 use crate::calls::Call;
-use crate::{Control, replication};
+use crate::{Control, deletion, replication};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{Directory, Record};
 use bifro_api_types::keys::{CreatedKey, Key, KeyQuery, NewKey, Principal};
@@ -61,6 +61,9 @@ pub async fn add_key(
     NewKey { name, role, tenant }: NewKey,
 ) -> Answer<CreatedKey> {
     let tenant = who.checked_scope(tenant)?;
+    if let Some(tenant) = tenant.as_deref().filter(|tenant| control.local.policies.is_deleted(tenant)) {
+        return Err(deletion::was_deleted(tenant));
+    }
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         return Err(Problem::invalid(
             "name",

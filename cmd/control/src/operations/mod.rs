@@ -24,6 +24,7 @@ pub mod refresh;
 pub mod request;
 pub mod restore;
 pub mod retained;
+pub mod rule_edits;
 pub mod rules;
 pub mod sessions;
 pub mod status;
@@ -61,6 +62,7 @@ pub(super) fn calls() -> Vec<Served> {
         restore::calls,
         retained::calls,
     ];
-    let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls, tenants::calls, user_writer::calls];
-    of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|calls| calls()).collect()
+    let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls];
+    let of_tenants = [rule_edits::calls, tenants::calls, user_writer::calls];
+    of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).flat_map(|calls| calls()).collect()
 }

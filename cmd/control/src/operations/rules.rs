@@ -45,7 +45,12 @@ pub async fn list_rules(
 }
 
 /// The key of a list that `who` may change.
-fn key_of<'a>(who: &Principal, tenant: &'a str, scope: RuleScope, name: Option<&'a str>) -> Result<Key<'a>, Problem> {
+pub(super) fn key_of<'a>(
+    who: &Principal,
+    tenant: &'a str,
+    scope: RuleScope,
+    name: Option<&'a str>,
+) -> Result<Key<'a>, Problem> {
     if scope == RuleScope::Platform {
         who.require(Access::ClusterAdmin).map_err(|problem| problem.at("scope"))?;
     }

@@ -4,15 +4,15 @@ use super::Answer;
 use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::local::Local;
-use crate::tenants::{CREATED_AT, Overrides, flatten};
+use crate::tenants::{CREATED_AT, Overrides, SUSPENDED, flatten};
 use crate::{Control, deletion, figures, replication, usage};
 use bifro_access::accounts::Accounts;
 use bifro_access::directory::{Record, SETTINGS, bans};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Nothing, Paged};
 use bifro_api_types::tenants::{
-    DeletionQuery, Figures, NewTenant, Overview, Setting, Tenant, TenantChange, TenantDeletion, TenantDetails,
-    TenantName, TenantQuery, TenantState,
+    Figures, NewTenant, Overview, Setting, Tenant, TenantChange, TenantDeletion, TenantDetails, TenantName,
+    TenantQuery, TenantState,
 };
 use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::settings::Resource;
@@ -66,7 +66,14 @@ pub async fn set_tenant(control: Arc<Control>, who: Principal, new: TenantChange
 pub async fn create_tenant(control: Arc<Control>, who: Principal, new: NewTenant) -> Answer<Changed> {
     let tenant = who.tenant(Some(new.tenant))?;
     let mut records = checked_records(&control, &tenant, flatten(new.settings))?;
-    if exists(&control, &tenant).await {
+    if control.local.policies.is_deleted(&tenant) {
+        for key in deletion::closure_of(&tenant) {
+            // The tenant may be created with `suspended`.
+            if records.iter().all(|record| record.key != key) {
+                records.push(Record::deletion(key, clock::now()));
+            }
+        }
+    } else if exists(&control, &tenant).await {
         return Err(Problem::conflict(format!("the tenant {tenant:?} exists already: change it, or delete it first"))
             .at("tenant"));
     }
@@ -76,12 +83,12 @@ pub async fn create_tenant(control: Arc<Control>, who: Principal, new: NewTenant
 
 pub async fn suspend_tenant(control: Arc<Control>, who: Principal, name: TenantName) -> Answer<Changed> {
     let tenant = existing(&control, &who, name).await?;
-    change(&control, &tenant, [("suspended".to_owned(), true.into())].into()).await
+    change(&control, &tenant, [(SUSPENDED.to_owned(), true.into())].into()).await
 }
 
 pub async fn resume_tenant(control: Arc<Control>, who: Principal, name: TenantName) -> Answer<Changed> {
     let tenant = existing(&control, &who, name).await?;
-    let changed = change(&control, &tenant, [("suspended".to_owned(), Value::Null)].into()).await?;
+    let changed = change(&control, &tenant, [(SUSPENDED.to_owned(), Value::Null)].into()).await?;
     if control.local.policies.is_suspended(&tenant) {
         return Err(Problem::conflict(
             "the configuration file or admin.tenants_url suspends this tenant too: change it there",
@@ -90,12 +97,11 @@ pub async fn resume_tenant(control: Arc<Control>, who: Principal, name: TenantNa
     Ok(changed)
 }
 
-pub async fn delete_tenant(control: Arc<Control>, who: Principal, query: DeletionQuery) -> Answer<TenantDeletion> {
-    let name = TenantName { tenant: query.tenant };
+pub async fn delete_tenant(control: Arc<Control>, who: Principal, name: TenantName) -> Answer<TenantDeletion> {
     // Another request may have finished the deletion.
     let was_deleted = control.accounts.snapshot().gone_at(&name.tenant) != 0;
     let tenant = if was_deleted { name.tenant } else { existing(&control, &who, name).await? };
-    deletion::delete(&control, tenant, query.keep_closed).await
+    deletion::delete(&control, tenant).await
 }
 
 pub async fn overview(control: Arc<Control>, who: Principal, query: TenantQuery) -> Answer<Overview> {
@@ -167,6 +173,7 @@ fn shown(local: &Local, accounts: &Accounts, name: String, figures: Figures, ans
     let policies = &local.policies;
     let state = match policies.is_suspended(&name) {
         true if policies.is_deleting(&name) => TenantState::Deleting,
+        true if policies.is_deleted(&name) => TenantState::Deleted,
         true => TenantState::Suspended,
         false => TenantState::Active,
     };
@@ -209,7 +216,8 @@ fn checked_records(control: &Control, tenant: &str, changes: Overrides) -> Resul
         return Err(Problem::conflict("the tenant is being deleted: repeat the deletion until it is done"));
     }
     let all = changed_settings(control, control.enforcer.overrides_of(SETTINGS, tenant), &changes)?;
-    policies.check_set(tenant, all).map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
+    let checked = policies.check_set(tenant, all).and_then(|()| policies.check_effects(tenant, &changes));
+    checked.map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
     match changes.get("plan").and_then(Value::as_str) {
         Some(plan) if !plan.is_empty() && !policies.plans().contains_key(plan) => {
             Err(Problem::invalid("settings.plan", format!("there is no plan {plan:?}: make it first")))
@@ -219,6 +227,9 @@ fn checked_records(control: &Control, tenant: &str, changes: Overrides) -> Resul
 }
 
 async fn change(control: &Arc<Control>, tenant: &str, changes: Overrides) -> Answer<Changed> {
+    if control.local.policies.is_deleted(tenant) {
+        return Err(deletion::was_deleted(tenant));
+    }
     let count = changes.len();
     let unanswered = replication::write(control, checked_records(control, tenant, changes)?).await?;
     Ok(Changed::of(count, unanswered))

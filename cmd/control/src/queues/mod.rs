@@ -148,10 +148,6 @@ impl Queues {
                 return Err(LoadError::setting(format!("queue[{at}]"), NEEDS_MAXIMUM_QOS_1));
             }
         }
-        if !loaded.config.roles.connector && loaded.config.cluster.is_none() && !loaded.queues.connector.is_empty() {
-            let problem = "no node would run the connectors: remove this key, or give them paused = true instead";
-            return Err(LoadError::setting("roles.connector", problem));
-        }
         for (at, config) in loaded.queues.connector.iter().enumerate().filter(|_| loaded.config.roles.connector) {
             let unreadable = |fault: Fault| LoadError::setting(format!("connector[{at}]"), fault.to_string());
             bifro_connect::check_files(config).map_err(unreadable)?;

@@ -2,6 +2,7 @@
 //! `[tenant.NAME]`, `admin.tenants_url`, the API.
 
 mod file;
+pub(crate) mod screen;
 
 use self::file::ConfiguredTenants;
 use crate::lock;
@@ -19,6 +20,9 @@ pub(crate) type Overrides = BTreeMap<String, Value>;
 /// The API keeps these marks among the settings of a tenant. The first suspends it.
 pub(crate) const DELETING: &str = "deleting";
 pub(crate) const CREATED_AT: &str = "created_at";
+/// Says that a deletion has left the setting [`SUSPENDED`], which keeps the name closed.
+pub(crate) const DELETED: &str = "deleted";
+pub(crate) const SUSPENDED: &str = "suspended";
 
 /// A key, and what is wrong with its value.
 type InvalidSetting = (String, String);
@@ -116,8 +120,14 @@ impl Layers {
         self.set.get(tenant).is_some_and(|set| set.contains_key(DELETING))
     }
 
+    /// A node of release 0.5 knows only the suspension, and may have ended it.
+    fn is_deleted(&self, tenant: &str) -> bool {
+        let is_closed = |set: &Overrides| set.contains_key(DELETED) && set.get(SUSPENDED) == Some(&Value::Bool(true));
+        self.set.get(tenant).is_some_and(is_closed) && !self.is_deleting(tenant)
+    }
+
     fn names(&self) -> impl Iterator<Item = &String> {
-        self.file.names().chain(self.fetched.keys()).chain(self.set.keys())
+        self.file.names().chain(self.fetched.keys()).chain(self.set.keys()).filter(|name| !self.is_deleted(name))
     }
 }
 
@@ -184,9 +194,19 @@ impl Policies {
         self.read().is_deleting(tenant)
     }
 
+    /// Whether a tenant was deleted, and has not been created again.
+    pub(crate) fn is_deleted(&self, tenant: &str) -> bool {
+        self.read().is_deleted(tenant)
+    }
+
+    /// Whether any tenant was made with `bifroctl tenants create`.
+    pub(crate) fn has_created(&self) -> bool {
+        self.read().set.values().any(|set| set.contains_key(CREATED_AT))
+    }
+
     pub(crate) fn is_suspended(&self, tenant: &str) -> bool {
         let layers = self.read();
-        let own = layers.own(tenant, "suspended").and_then(Value::as_bool);
+        let own = layers.own(tenant, SUSPENDED).and_then(Value::as_bool);
         layers.is_deleting(tenant) || own.unwrap_or(layers.file.table(tenant).settings.suspended)
     }
 
@@ -214,12 +234,23 @@ impl Policies {
         check(&layers.file.policy(tenant).0, all)
     }
 
+    /// Checks that changes, which are valid in themselves, leave none of a tenant's settings without effect.
+    pub(crate) fn check_effects(&self, tenant: &str, changes: &Overrides) -> Result<(), InvalidSetting> {
+        let new_plan = changes.get("plan").and_then(Value::as_str);
+        let mut all = new_plan.and_then(|plan| self.read().plans.get(plan).cloned()).unwrap_or_default();
+        all.extend(changes.clone());
+        check_effects(&self.policy(tenant).0, &all)
+    }
+
     /// Checks all settings of a plan.
     pub(crate) fn check_plan(&self, overrides: Overrides) -> Result<(), InvalidSetting> {
-        if let Some(key) = ["plan", "suspended"].into_iter().find(|key| overrides.contains_key(*key)) {
+        if let Some(key) = ["plan", SUSPENDED].into_iter().find(|key| overrides.contains_key(*key)) {
             return Err((key.to_owned(), "this is set for each tenant, not in a plan".to_owned()));
         }
-        check(&self.read().file.table("").settings, overrides)
+        let layers = self.read();
+        let defaults = &layers.file.table("").settings;
+        check(defaults, overrides.clone())?;
+        check_effects(defaults, &overrides)
     }
 
     /// The names of tenants that have settings of their own, unsorted and possibly repeated.
@@ -273,6 +304,14 @@ fn check(below: &TenantSettings, mut overrides: Overrides) -> Result<(), Invalid
     let text = toml::to_string(&json!({ "tenant_defaults": table })).expect("each value is one of TOML");
     let first = Loaded::parse(&text, Source::Defaults).err().and_then(|errors| errors.0.into_iter().next());
     first.map_or(Ok(()), |error| Err((error.key.trim_start_matches("tenant_defaults.").to_owned(), error.problem)))
+}
+
+fn check_effects(before: &TenantSettings, changes: &Overrides) -> Result<(), InvalidSetting> {
+    let mut all = values(before, &QuotaLimits::default());
+    all.extend(changes.clone().into_iter().filter(|(_, value)| !value.is_null()));
+    let after = serde_json::from_value(nest(all).0.into()).map_err(|error| (String::new(), error.to_string()))?;
+    let first = config::tenant_conflicts(&after, before).into_iter().next();
+    first.map_or(Ok(()), |(key, problem)| Err((key.to_owned(), problem.to_owned())))
 }
 
 impl Overridden for Policies {

@@ -32,7 +32,7 @@ type Failures = BTreeMap<String, String>;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CopyCommand {
-    /// Copy retained messages with their QoS and properties, and read them back. Exit code 1 if any is missing.
+    /// Copy retained messages with their QoS and properties, and read them back. Exit code 1 if any may be missing.
     Retained(Box<RetainedArgs>),
 }
 
@@ -48,7 +48,8 @@ pub(super) struct RetainedArgs {
     /// Replace the messages that the target already retains. By default they are kept, since they may be newer.
     #[arg(long)]
     overwrite: bool,
-    /// The number of messages that the source is known to have; fail if it sends fewer.
+    /// The number of messages that the source is known to have; fail if it sends fewer. Required with --topic, and if
+    /// the source publishes no count under $SYS.
     #[arg(long, value_name = "COUNT")]
     expect: Option<usize>,
     /// Milliseconds without a retained message after which a broker is taken to have sent all.
@@ -76,7 +77,7 @@ impl RetainedArgs {
         let (source, target) = (self.source.probe(self.timeout, idle)?, self.target.probe(self.timeout, idle)?);
         let (progress, mut failures) = (&mut Progress::new(console.notes), Failures::new());
         let listed = list::list(&source, &self.topic, progress)?;
-        let count_warning = self.compare_with_own_count(&source, &listed);
+        let doubt = self.doubt_about(&source, &listed);
         let before = list::list(&target, &self.topic, progress)?;
         if !before.is_complete && !self.overwrite {
             let problem = "cannot list all that the target retains; narrow --topic, or add --overwrite";
@@ -95,9 +96,6 @@ impl RetainedArgs {
         for (topic, reason) in &failures {
             progress.note(&format!("not copied: {topic:?}: {reason}"));
         }
-        if let Some(warning) = count_warning {
-            progress.note(&warning);
-        }
         let printed = writeln!(
             console.output,
             "source {source}: {} retained\ntarget {target}: {} retained before, {} now\n\
@@ -110,6 +108,7 @@ impl RetainedArgs {
             failures.len(),
         );
         self.check_complete(&listed, &failures).map_err(CtlError::Incomplete)?;
+        doubt.map(CtlError::Incomplete).map_or(Ok(()), Err)?;
         printed.map_err(CtlError::output)
     }
 
@@ -141,22 +140,23 @@ impl RetainedArgs {
         Ok(after)
     }
 
-    /// Warns about messages that no subscription reveals. The source's count lags behind, so this is not an error.
-    fn compare_with_own_count(&self, source: &Endpoint, listed: &Listing) -> Option<String> {
-        if !listed.is_complete || self.expect.is_some() || self.topic != ["#"] {
+    /// Why the source may have messages that it has not listed. An ACL or a limit hides them without any sign.
+    fn doubt_about(&self, source: &Endpoint, listed: &Listing) -> Option<String> {
+        if !listed.is_complete || self.expect.is_some() {
             return None;
         }
-        match list::own_count(source) {
-            Some(count) if count <= listed.digests.len() => None,
+        let sent = listed.digests.len();
+        match (self.topic == ["#"]).then(|| list::own_count(source)).flatten() {
+            Some(count) if count <= sent => None,
             Some(count) => Some(format!(
-                "warning: the source counts {count} retained messages; those not listed are hidden by its ACL, have \
-                 topics that start with `$` (add --topic), or have expired or been cleared"
+                "the source counts {count} retained messages, but has sent {sent}. The others are hidden by its ACL, \
+                 have topics that start with `$` (add --topic), or have just expired or been cleared. If {sent} is \
+                 right, run this again with --expect {sent}"
             )),
-            None => Some(
-                "the source publishes no count of its retained messages, and its ACL or a limit per subscription may \
-                 hide some; compare with its metrics, or pass --expect"
-                    .to_owned(),
-            ),
+            None => Some(format!(
+                "the source has sent {sent} messages, but gives no count that confirms this, and an ACL or a limit \
+                 per subscription may hide others. Look up the number in its metrics, and run this again with --expect"
+            )),
         }
     }
 

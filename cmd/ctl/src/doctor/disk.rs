@@ -17,6 +17,9 @@ const MEASURE_FOR: Duration = Duration::from_secs(2);
 /// A median above this is typical of rotating disks and throttled volumes.
 const SYNC_SLOW: Duration = Duration::from_millis(10);
 
+/// The numbers by which statfs(2) names tmpfs and ramfs.
+const IN_MEMORY: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
+
 /// Whether a process holds the lock of the data directory.
 pub(super) fn is_in_use(config: &NodeConfig) -> bool {
     let lock = File::open(Path::new(&config.node.data_dir).join("LOCK"));
@@ -35,6 +38,7 @@ pub(super) fn examine(config: &NodeConfig, is_running: bool) -> Report {
     let existing = directory::nearest_existing(dir);
     vec![
         (SUBJECT, if is_running { Verdict::Ok(format!("{}: the node runs", dir.display())) } else { contents(dir) }),
+        ("file system", file_system(&existing)),
         ("disk space", space(&existing, config.store.disk_reserve_mib.into())),
         ("fsync", sync_latency(&existing)),
     ]
@@ -53,6 +57,19 @@ fn contents(dir: &Path) -> Verdict {
     match NodeDir::open(dir).and_then(|opened| opened.ledger().map(|_| opened.node())) {
         Ok(node) => Verdict::Ok(format!("{} has the data of node {node}", dir.display())),
         Err(error) => Verdict::Fail(error.to_string()),
+    }
+}
+
+/// In memory, every fsync succeeds at once and stores nothing.
+fn file_system(dir: &Path) -> Verdict {
+    match rustix::fs::statfs(dir) {
+        Ok(found) if IN_MEMORY.contains(&found.f_type) => Verdict::Fail(format!(
+            "{} is in memory (tmpfs or ramfs), so a reboot loses all acknowledged messages; put node.data_dir on a \
+             disk, or set store.durability = \"volatile\"",
+            dir.display()
+        )),
+        Ok(_) => Verdict::Ok("not in memory".to_owned()),
+        Err(error) => Verdict::Warn(format!("unknown ({error}); check that {} is on a disk", dir.display())),
     }
 }
 

@@ -31,7 +31,7 @@ enum Verdict {
     Ok(String),
     /// The node would start, with a drawback.
     Warn(String),
-    /// The node would not start.
+    /// The node would not start, or would lose its data.
     Fail(String),
 }
 
@@ -50,7 +50,7 @@ impl DoctorArgs {
             writeln!(console.output, "{mark:<5} {subject:<14}  {text}")
         });
         if report.iter().any(|(_, verdict)| matches!(verdict, Verdict::Fail(_))) {
-            return Err(CtlError::Usage("a node could not start here: see the lines marked FAIL".to_owned()));
+            return Err(CtlError::Usage("a node could not work here: see the lines marked FAIL".to_owned()));
         }
         printed.map_err(CtlError::output)
     }

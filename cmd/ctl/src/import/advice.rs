@@ -96,11 +96,7 @@ const OPTIONS: &[(Scope, &str, &str)] = &[
         "persistence_file persistence_location",
         "mosquitto's database is not read; set node.data_dir to a new directory and run `bifroctl copy retained`",
     ),
-    (
-        Global,
-        "autosave_interval autosave_on_changes",
-        "not needed: with `persistence true` each change is stored at once",
-    ),
+    (Global, "autosave_interval autosave_on_changes", "not needed: each change is stored at once"),
     (Global, "pid_file user", "the broker neither forks nor changes its user; set this in the service manager"),
     (Global, "log_dest log_facility", "the log goes to standard error; collect it with the service manager"),
     (Global, "log_timestamp log_timestamp_format", "timestamps are fixed; for parsers set log.format = \"json\""),

@@ -63,8 +63,7 @@ impl ImportCommand {
         let mut listeners = listener::translate(&conf, &mut report)?;
         let access = access::merge(&mut listeners, &mut report)?;
         let connectors = bridges::translate(&conf, &mut report)?;
-        let (accounts, has_queues) = (access.accounts.as_ref(), !connectors.is_empty());
-        let settings = settings::translate(&conf, &listeners, accounts, has_queues, &mut report)?;
+        let settings = settings::translate(&conf, &listeners, access.accounts.as_ref(), &mut report)?;
         advice::report_unused(&conf, &mut report);
         if listeners.is_empty() {
             return Err(CtlError::Usage(format!("no listener can be imported; nothing was written\n{report}")));

@@ -5,7 +5,7 @@ use super::conf::{Conf, Directive, Section, split_word};
 use std::path::Path;
 
 /// The plugin of mosquitto 2.1 that takes the place of `persistence true`.
-pub(super) const PERSISTENCE: &str = "mosquitto_persist_sqlite";
+const PERSISTENCE: &str = "mosquitto_persist_sqlite";
 
 pub(super) const SPARKPLUG: &str = "mosquitto_sparkplug_aware";
 

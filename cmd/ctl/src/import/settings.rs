@@ -1,4 +1,4 @@
-//! Translates limits, persistence and the log level.
+//! Translates limits and the log level.
 
 use super::conf::{Conf, Directive, Section};
 use super::dynamic::Accounts;
@@ -46,17 +46,12 @@ pub(super) fn translate(
     conf: &Conf,
     listeners: &[Listener<'_>],
     accounts: Option<&Accounts>,
-    has_queues: bool,
     report: &mut Report,
 ) -> Result<Settings, LoadError> {
     let (mut settings, global) = (Settings::default(), &conf.global);
-    let persists = global.boolean("persistence")?.unwrap_or(false) || plugins::is_loaded(conf, plugins::PERSISTENCE);
-    // A volatile node would forget its users at a restart, and cannot have queues.
-    settings.set(
-        "store",
-        "durability",
-        if persists || accounts.is_some() || has_queues { "fsync" } else { "volatile" },
-    );
+    // The node stores its data in any case. Otherwise the restart on mosquitto's ports would lose the copied messages.
+    global.boolean("persistence")?;
+    settings.set("store", "durability", "fsync");
     settings.set("node", "data_dir", "data");
     settings.set(TENANTS, "qos0_queue_offline", global.boolean("queue_qos0_messages")?.unwrap_or(false));
     if plugins::is_loaded(conf, plugins::SPARKPLUG) {

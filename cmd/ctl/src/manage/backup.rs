@@ -306,6 +306,9 @@ impl RestoreArgs {
             (Pass::Late, whole.has_late_entries()),
         ];
         let restored = passes.into_iter().filter(|(_, is_needed)| *is_needed).try_for_each(|(pass, _)| {
+            if let Some(tenant) = whole.tenant.as_deref().filter(|_| pass == Pass::Data) {
+                super::tenants::create_if_deleted(shell.endpoint, tenant)?;
+            }
             Self::send(&stored, shell.endpoint, &mut progress, |entry| Pass::of(entry) == pass)
         });
         let contents = restored.map(|()| whole).inspect_err(|_| {

@@ -73,7 +73,7 @@ pub(super) enum ManageCommand {
     Plans(With<plans::PlansArgs>),
     /// List, add, change, delete, import or export the users of a tenant; try a login.
     Users(With<users::UsersArgs>),
-    /// List, set or delete the access rules of a tenant, a role or a user.
+    /// List, set, add or remove the access rules of a tenant, a role or a user.
     Rules(With<rules::RulesArgs>),
     /// Ask what the access rules allow.
     Access(With<rules::AccessArgs>),

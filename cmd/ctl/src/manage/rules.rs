@@ -46,11 +46,27 @@ struct Whose {
     platform: bool,
 }
 
+#[derive(Debug, Args)]
+struct Edit {
+    #[command(flatten)]
+    whose: Whose,
+    /// The rules, each in quotes, such as 'deny publish user=meter-7 #'.
+    #[arg(required = true)]
+    rules: Vec<String>,
+}
+
+impl Edit {
+    fn request(&self, tenant: Option<String>) -> Body<NewRules> {
+        let (scope, name) = self.whose.scope_and_name();
+        Body(NewRules { tenant, scope, name, rules: self.rules.clone() })
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum RulesCommand {
     /// List all rules of the tenant. This is the default.
     List,
-    /// Replace one list of rules. The first rule that applies decides.
+    /// Replace one whole list of rules. The first rule that applies decides. `add` keeps the earlier rules.
     Set {
         #[command(flatten)]
         whose: Whose,
@@ -61,6 +77,10 @@ enum RulesCommand {
         #[arg(long, conflicts_with = "rules")]
         file: Option<PathBuf>,
     },
+    /// Add rules to a list. With a `deny` among them they come first, and otherwise last.
+    Add(Edit),
+    /// Remove rules from a list, and keep the others.
+    Remove(Edit),
     /// Delete one list of rules.
     Delete(Whose),
     /// Set all lists in a file, as `bifroctl rules --json` prints them. Other lists stay. --tenant overrides the
@@ -92,6 +112,14 @@ impl RulesArgs {
                 let rules = text.map_or_else(|| rules.clone(), |text| text.lines().map(str::to_owned).collect());
                 let changed = shell.call(route::SetRules, Body(NewRules { tenant, scope, name, rules }))?;
                 report(shell, &changed, "rules set")
+            }
+            Some(RulesCommand::Add(edit)) => {
+                let changed = shell.call(route::AddRules, edit.request(tenant))?;
+                report(shell, &changed, "rules added")
+            }
+            Some(RulesCommand::Remove(edit)) => {
+                let changed = shell.call(route::RemoveRules, edit.request(tenant))?;
+                report(shell, &changed, "rules removed")
             }
             Some(RulesCommand::Delete(whose)) => {
                 let (scope, name) = whose.scope_and_name();

@@ -3,10 +3,11 @@
 use super::backup::{BackupArgs, RestoreArgs, has_delayed};
 use super::text::{Column, Table, fields};
 use super::{Done, Shell};
+use crate::endpoint::Endpoint;
 use crate::error::CtlError;
 use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_api_types::tenants::{
-    DeletionQuery, NewTenant, Setting, Tenant, TenantChange, TenantName, TenantQuery, route,
+    NewTenant, Setting, Tenant, TenantChange, TenantDetails, TenantName, TenantQuery, TenantState, route,
 };
 use bifro_events::logging::printable;
 use clap::{Args, Subcommand};
@@ -91,13 +92,12 @@ enum TenantsCommand {
     },
     /// Restore a tenant from the file of `export`.
     Import(RestoreArgs),
-    /// Delete a tenant with all that it has, its usage included. Run it again if it was interrupted.
+    /// Delete a tenant with all that it has, its usage included. Its clients are refused until you create it again.
+    ///
+    /// Run the command again if it was interrupted.
     Delete {
         /// The tenant.
         tenant: String,
-        /// Leave the name suspended, so that its tokens, certificates and users in files or databases admit nobody.
-        #[arg(long)]
-        keep_closed: bool,
         /// Confirm that this cannot be undone.
         #[arg(long)]
         yes: bool,
@@ -151,12 +151,23 @@ impl TenantsArgs {
             TenantsCommand::Resume { tenant } => shell.change(route::ResumeTenant, name(tenant), "tenants resumed"),
             TenantsCommand::Export { tenant, to } => to.save(shell, Some(tenant)).map(drop),
             TenantsCommand::Import(from) => from.restore(shell, true),
-            TenantsCommand::Delete { tenant, keep_closed, yes } => delete(shell, tenant, *keep_closed, *yes),
+            TenantsCommand::Delete { tenant, yes } => delete(shell, tenant, *yes),
         }
     }
 }
 
-fn delete(shell: &mut Shell<'_, '_>, tenant: &str, keep_closed: bool, is_confirmed: bool) -> Done {
+/// Opens the name of a tenant that was deleted in this cluster, and is being imported.
+pub(super) fn create_if_deleted(endpoint: &Endpoint, tenant: &str) -> Done {
+    let shown = endpoint.send(route::ShowTenant, &Query(TenantQuery { tenant: Some(tenant.to_owned()) }))?;
+    let TenantDetails { state, .. } =
+        serde_json::from_str(&shown).map_err(|error| endpoint.fault(error.to_string()))?;
+    if state == TenantState::Deleted {
+        endpoint.send(route::CreateTenant, &Body(NewTenant { tenant: tenant.to_owned(), settings: Map::new() }))?;
+    }
+    Ok(())
+}
+
+fn delete(shell: &mut Shell<'_, '_>, tenant: &str, is_confirmed: bool) -> Done {
     if !is_confirmed {
         let has = shell.call(route::ShowTenant, Query(TenantQuery { tenant: Some(tenant.to_owned()) }))?;
         let delayed = if has_delayed(shell, tenant)? { "delayed messages, " } else { "" };
@@ -167,12 +178,8 @@ fn delete(shell: &mut Shell<'_, '_>, tenant: &str, keep_closed: bool, is_confirm
     }
     loop {
         // The node waits some seconds before it answers that it is not done.
-        let deletion =
-            shell.call(route::DeleteTenant, Query(DeletionQuery { tenant: tenant.to_owned(), keep_closed }))?;
+        let deletion = shell.call(route::DeleteTenant, Query(TenantName { tenant: tenant.to_owned() }))?;
         if deletion.done {
-            if let Some(warning) = &deletion.warning {
-                shell.note(&format!("warning: {}", printable(warning)));
-            }
             return shell.report(&deletion, "tenants deleted: 1");
         }
         shell.note(

@@ -7,19 +7,20 @@ mod stop;
 use super::cluster::page;
 use super::endpoint::Admin;
 use super::error::CtlError;
-use super::node::send_command;
 use super::progress::Progress;
 use super::{Console, load_config};
 use bifro_access::acl::AclAuthorizer;
+use bifro_access::auth::source;
+use bifro_api_types::cluster::{NodeName, route};
+use bifro_api_types::request::Body;
 use clap::Subcommand;
-use reqwest::Method;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
-use std::net::ToSocketAddrs;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{env, fs, process};
+use std::{env, fs, io, process};
 
 /// The configuration of the pod's revision. It never changes.
 pub(crate) const CONFIG: &str = "/etc/bifro-uring/config/node.toml";
@@ -30,6 +31,9 @@ const SECRETS: &str = "/etc/bifro-uring/secrets";
 const LOCK: &str = "/var/lib/bifro-uring/data/LOCK";
 /// Tells a drain by the hook, which ends at the next start, from one by an operator, which lasts.
 const DRAINED: &str = "/var/lib/bifro-uring/drained-by-hook";
+const ADMIN: &str = "localhost:9091";
+const KEY_BYTES_MAX: usize = 4_096;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Subcommand)]
@@ -50,6 +54,11 @@ pub(crate) enum PodCommand {
     Stop(stop::StopArgs),
     /// Make the broker reload whenever a mounted file changes.
     Watch,
+    /// Check that a port accepts connections, for `helm test`.
+    Reach {
+        /// Host and port.
+        address: String,
+    },
 }
 
 /// A pod of a StatefulSet.
@@ -98,18 +107,39 @@ fn broker_pid() -> Option<Pid> {
     fs::read_to_string(LOCK).ok()?.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
 }
 
+/// The endpoint of this pod, with the key that its node has read from `admin.key_file`.
+///
+/// The variable comes first, because the file changes with its Secret, and the node reads the file only at its start.
+fn admin_with_key() -> Result<Admin, CtlError> {
+    let admin = Admin::at(ADMIN.to_owned());
+    if let Ok(key) = env::var("POD_KEY") {
+        return Ok(Admin { key: Some(key), ..admin });
+    }
+    let file = load_config(Path::new(CONFIG))?.config.admin.key_file;
+    let key = (!file.is_empty()).then(|| source::read_text(Path::new(&file), KEY_BYTES_MAX)).transpose()?;
+    Ok(Admin { key, ..admin })
+}
+
+fn reach(address: &str) -> Result<(), CtlError> {
+    let connected = address.to_socket_addrs().and_then(|mut found| {
+        TcpStream::connect_timeout(&found.next().ok_or(io::ErrorKind::NotFound)?, CONNECT_TIMEOUT)
+    });
+    connected.map(drop).map_err(|source| CtlError::Connect { server: address.to_owned(), source })
+}
+
 fn local_id(admin: &Admin) -> Result<String, CtlError> {
     Ok(page(admin)?.local.unwrap_or_default())
 }
 
 impl PodCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        let admin = Admin { url: Some("localhost:9091".to_owned()) };
-        let probe = |path| admin.ask(Method::GET, path).map(drop);
+        let probe = |path| Admin::at(ADMIN.to_owned()).probe(path).map(drop);
         match self {
             Self::Run { arguments } => Err(run(arguments)?),
             Self::Check => {
-                let acl = load_config(Path::new(CONFIG))?.acl;
+                let loaded = load_config(Path::new(CONFIG))?;
+                loaded.check_effects().map_err(|errors| CtlError::Usage(errors.to_string()))?;
+                let acl = loaded.acl;
                 let is_mounted = acl.file.as_ref().is_some_and(|file| file.starts_with(LIVE));
                 Ok(is_mounted.then(|| AclAuthorizer::load(&acl)).transpose().map(drop)?)
             }
@@ -117,7 +147,8 @@ impl PodCommand {
                 probe("/healthz")?;
                 // This needs a node that has read its data. Until then the probe fails, and is repeated.
                 if Path::new(DRAINED).exists() {
-                    send_command(&admin, &local_id(&admin)?, "undrain")?;
+                    let admin = admin_with_key()?;
+                    admin.command(route::UndrainNode, &Body(NodeName { node: local_id(&admin)? }))?;
                     fs::remove_file(DRAINED).map_err(CtlError::file(Path::new(DRAINED), "remove it"))?;
                 }
                 Ok(())
@@ -127,7 +158,8 @@ impl PodCommand {
                 let last = Pod::this()?.host(replicas_of_chart()?.saturating_sub(1));
                 if resolves(&last) { Err(unready) } else { probe("/healthz") }
             }),
-            Self::Stop(args) => args.run(&Pod::this()?, &admin),
+            Self::Stop(args) => args.run(&Pod::this()?, &admin_with_key()?),
+            Self::Reach { address } => reach(address),
             Self::Watch => watch(&mut Progress::new(console.notes), || probe("/healthz").is_ok()),
         }
     }

@@ -10,10 +10,10 @@ use super::{DRAINED, Pod, broker_pid, kubernetes, local_id, replicas_of_chart, r
 use crate::cluster::{page, ranges};
 use crate::endpoint::Admin;
 use crate::error::CtlError;
-use crate::node::{can_stop, send_command};
-use bifro_api_types::cluster::NodePage;
+use crate::node::can_stop;
+use bifro_api_types::cluster::{NodeName, NodePage, Removal, route};
+use bifro_api_types::request::Body;
 use clap::Args;
-use reqwest::Method;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::Path;
@@ -86,7 +86,7 @@ impl StopArgs {
 /// Repeats a step until it succeeds. A node that does not run, or has never joined, is needed by nobody.
 fn repeat(admin: &Admin, seconds: u64, mut step: impl FnMut() -> Result<(), CtlError>) -> Result<(), CtlError> {
     let (began, mut report_after) = (Instant::now(), POLL_INTERVAL);
-    while ["/healthz", "/foundedz"].iter().all(|probe| admin.ask(Method::GET, probe).is_ok()) {
+    while ["/healthz", "/foundedz"].iter().all(|probe| admin.probe(probe).is_ok()) {
         let Err(why) = step() else { break };
         let Some(left) = Duration::from_secs(seconds).checked_sub(began.elapsed()) else { return Err(why) };
         if began.elapsed() >= report_after {
@@ -143,7 +143,7 @@ fn drain(admin: &Admin) -> Result<(), CtlError> {
             let marker = Path::new(DRAINED);
             let marked = File::create(marker).and_then(|_| File::open(marker.with_file_name("."))?.sync_all());
             marked.map_err(CtlError::file(marker, "write it"))?;
-            Err(CtlError::Usage(send_command(admin, &id, "drain")?.trim().to_owned()))
+            Err(CtlError::Usage(admin.command(route::DrainNode, &Body(NodeName { node: id }))?.trim().to_owned()))
         }
     }
 }
@@ -160,7 +160,10 @@ fn obsolete<'n>(nodes: &'n [NodePage], set: &str, remaining: u32) -> Vec<&'n str
 
 fn remove_obsolete(admin: &Admin, pod: &Pod, remaining: u32) -> Result<(), CtlError> {
     let nodes = page(admin)?.nodes;
-    obsolete(&nodes, &pod.set, remaining).into_iter().try_for_each(|id| send_command(admin, id, "remove").map(drop))
+    for id in obsolete(&nodes, &pod.set, remaining) {
+        admin.command(route::RemoveNode, &Body(Removal { node: id.to_owned(), lost: false, force: false }))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::{Route, serve};
 use bifro_api_types::cluster::{
-    ClusterPage, Done, Listener, NodeName, NodeNames, Removal, TrafficPage, TrafficRule, route,
+    ClusterPage, Done, Listener, NodeName, NodeNames, NodesQuery, Removal, TrafficPage, TrafficRule, route,
 };
 use bifro_api_types::keys::Principal;
 use bifro_api_types::ranges::{Leadership, RangesPage, Recovery, route as range_route};
@@ -38,8 +38,12 @@ fn done(detail: String) -> Done {
     Done { detail }
 }
 
-async fn list_nodes(control: Arc<Control>, _: Principal, _: Nothing) -> Answer<ClusterPage> {
-    Ok(nodes::with_loads(&control.state().cluster).await)
+async fn list_nodes(control: Arc<Control>, _: Principal, NodesQuery { loads }: NodesQuery) -> Answer<ClusterPage> {
+    let state = control.state();
+    if state.seeds.is_some() && !state.cluster.has_joined() {
+        return Err(Problem::unavailable("the node has not joined its cluster yet: /foundedz and /readyz say more"));
+    }
+    Ok(if loads == Some(false) { nodes::page(&state.cluster) } else { nodes::with_loads(&state.cluster).await })
 }
 
 async fn drain_node(control: Arc<Control>, _: Principal, NodeName { node }: NodeName) -> Answer<Done> {

@@ -11,7 +11,8 @@ use bifro_api_types::usage::UsageQuery;
 use bifro_control::Control;
 use bifro_control::operations::{
     Answer, backup, bans, blobs, clients, connectors, delayed, history, keys, messages, plans, queue_messages, queues,
-    refresh, request, restore, retained, rules, sessions, status, subscriptions, tenants, top, trial, usage, users,
+    refresh, request, restore, retained, rule_edits, rules, sessions, status, subscriptions, tenants, top, trial,
+    usage, users,
 };
 use std::sync::Arc;
 
@@ -85,6 +86,8 @@ fn of_tenants() -> Vec<Route> {
         serve(api::rules::route::RefreshUsers, refresh::refresh_users),
         serve(api::rules::route::ListRules, rules::list_rules),
         serve(api::rules::route::SetRules, rules::set_rules),
+        serve(api::rules::route::AddRules, rule_edits::add_rules),
+        serve(api::rules::route::RemoveRules, rule_edits::remove_rules),
         serve(api::rules::route::DeleteRules, rules::delete_rules),
         serve(api::rules::route::CheckAccess, rules::check_access),
         serve(api::tenants::route::Overview, tenants::overview),

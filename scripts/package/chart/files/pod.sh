@@ -2,7 +2,7 @@
 # A pod's command, probes and hook. `bifroctl pod` does the work.
 set -eu
 
-# These need no key on the pod itself, and one from `extraEnv` may lack the right to drain.
+# A key from `extraEnv` may lack the right to drain. The commands use the node's own key, or need none before 0.6.
 unset BIFROCTL_KEY
 if bifroctl help pod >/dev/null 2>&1; then exec bifroctl pod "$@"; fi
 

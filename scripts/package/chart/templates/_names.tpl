@@ -41,20 +41,20 @@ labels:
 {{- end }}
 
 {{/*
-The Secret with the API key, if there is one. An upgrade adds none, because that would lock out the users' scripts. Nor
-does Argo CD, which looks nothing up, and so would generate a new key each time.
+The Secret with the API key. It is empty if config.admin.key_file names the key. The hooks need one of the two, because
+a user can create a key at any time, and then the API refuses requests without one.
 */}}
 {{- define "bifro.keySecret" -}}
 {{- $own := printf "%s-admin" (include "bifro.name" .) -}}
 {{- if .Values.apiKey.existingSecret -}}
   {{- .Values.apiKey.existingSecret -}}
-{{- else if and .Values.apiKey.create (not (dig "admin" "key_file" "" .Values.config)) -}}
-  {{- $isNew := and .Release.IsInstall (not .Values.cluster.existingSecret) -}}
-  {{- /* To Helm, the second attempt of an installation is an upgrade. So is a new subchart. */ -}}
-  {{- if lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt" -}}
-    {{- $isNew = not (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "bifro.name" .)) -}}
+{{- else if not (dig "admin" "key_file" "" .Values.config) -}}
+  {{- /* Argo CD and `helm template` look nothing up, so they would generate another key each time. */ -}}
+  {{- $isKept := or (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") (not .Values.cluster.existingSecret) -}}
+  {{- if not (and .Values.apiKey.create $isKept) -}}
+    {{- fail "the pods need an API key to stop safely: set apiKey.existingSecret to a Secret whose key `key` has 16 characters or more" -}}
   {{- end -}}
-  {{- if or $isNew (lookup "v1" "Secret" .Release.Namespace $own) }}{{ $own }}{{ end -}}
+  {{- $own -}}
 {{- end -}}
 {{- end }}
 

@@ -26,3 +26,20 @@ containers:
   valueFrom: {secretKeyRef: {name: {{ quote . }}, key: key}}
 {{- end }}
 {{- end }}
+
+{{/* A pod that only mounts the volume of the backups. */}}
+{{- define "bifro.backupBinder" -}}
+metadata:
+  labels: {{ include "bifro.toolLabels" . }}
+  annotations: {linkerd.io/inject: disabled}
+spec:
+  {{- include "bifro.toolPod" . | nindent 2 }}
+      command: [sh, -c, test -w /backups]
+      resources:
+        limits: {cpu: 100m, memory: 64Mi}
+      volumeMounts:
+        - {name: backups, mountPath: /backups}
+  volumes:
+    - name: backups
+      persistentVolumeClaim: {claimName: {{ print (include "bifro.name" .) "-backups" | quote }}}
+{{- end }}

@@ -18,6 +18,18 @@ spec:
   {{- end }}
   resources:
     requests: {storage: {{ $backup.size }}}
+---
+# `helm install --wait` waits for the claim. With WaitForFirstConsumer, the claim is bound only when a pod mounts it.
+{{- $binder := include "bifro.backupBinder" . }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- /* The pod of a Job cannot change, so another pod needs another name. */}}
+  {{- $metadata := include "bifro.metadata" (list $ "") | fromYaml }}
+  {{- set $metadata "name" (printf "%s-bind-%s" (trunc 44 $name | trimSuffix "-") (sha256sum $binder | trunc 8)) | toYaml | nindent 2 }}
+spec:
+  template:
+    {{- $binder | nindent 4 }}
 {{- end }}
 {{- /* The second never runs by itself: `kubectl create job --from` copies it. */}}
 {{- range $verb, $arguments := dict "backup" (list "/backups" "--keep" (int $backup.keep | toString)) "restore" $backup.restoreArgs }}

@@ -15,6 +15,10 @@ spec:
   endpoints:
     - port: admin
       interval: {{ .Values.serviceMonitor.interval }}
+      {{- with .Values.serviceMonitor.keySecret }}
+      authorization:
+        credentials: {name: {{ quote . }}, key: key}
+      {{- end }}
       # One job for each cluster, and instances that keep their names when their addresses change.
       relabelings:
         - {targetLabel: job, replacement: {{ .Release.Namespace }}/{{ include "bifro.name" . }}}

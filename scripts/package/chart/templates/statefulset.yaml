@@ -81,6 +81,11 @@ spec:
             {{- include "bifro.env" . | nindent 12 }}
             # For `bifroctl restore -`.
             - {name: TMPDIR, value: /var/lib/bifro-uring}
+            {{- with include "bifro.keySecret" . }}
+            # For the hooks. A BIFROCTL_KEY from `extraEnv` may lack the right to drain.
+            - name: POD_KEY
+              valueFrom: {secretKeyRef: {name: {{ quote . }}, key: key}}
+            {{- end }}
             {{- if not (contains "\"BIFROCTL_KEY\"" (toJson .Values.extraEnv)) }}
             {{- include "bifro.keyEnv" . | nindent 12 }}
             {{- end }}

@@ -21,11 +21,13 @@ spec:
           {{- end }}
           {{- range .Values.listeners }}
           {{- if .enabled }}
-          retry nc -w 5 {{ $name }} {{ .port }} -e true
+          retry bifroctl pod reach {{ $name }}:{{ .port }}
           {{- end }}
           {{- end }}
           {{- if include "bifro.keySecret" . }}
-          retry bifroctl cluster
+          # Exit code 5 says that a former node is still listed. All pods have answered above.
+          cluster() { bifroctl cluster || [ $? -eq 5 ]; }
+          retry cluster
           {{- end }}
       env:
         - {name: BIFROCTL_URL, value: "{{ $name }}-admin:9091"}

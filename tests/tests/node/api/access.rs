@@ -152,15 +152,16 @@ fn the_key_of_a_tenant_neither_sees_nor_touches_another() {
 }
 
 #[test]
-fn without_a_key_only_this_machine_is_answered_and_its_older_scripts_go_on() {
+fn without_a_key_only_this_machine_is_answered() {
     let (_broker, local) = node();
     let remote = Api { headers: "X-Forwarded-For: 192.0.2.1\r\n".to_owned(), ..local.clone() };
-    let older =
-        |headers: &str| http::send(local.address, format!("GET /cluster HTTP/1.0\r\n{headers}\r\n").as_bytes()).status;
-    assert_eq!(
-        [local.call("GET /clients", &json!({})).0, remote.call("GET /clients", &json!({})).0, older(&remote.headers)],
-        [200, 401, 200]
-    );
+    let nodes = |headers: &str| {
+        http::send(local.address, format!("GET /api/v1/nodes HTTP/1.0\r\n{headers}\r\n").as_bytes()).status
+    };
+    assert_eq!([&local, &remote].map(|api| api.call("GET /clients", &json!({})).0), [200, 401]);
+    assert_eq!(remote.call("POST /nodes/drain", &json!({ "node": "n1" })).0, 401);
+    let older = format!("POST /cluster/nodes/n1/drain HTTP/1.0\r\n{}\r\n", remote.headers);
+    assert_eq!(http::send(local.address, older.as_bytes()).status, 404);
     for header in ["Origin: https://evil.example\r\n", "Host: evil.example\r\n"] {
         assert_eq!(
             Api { headers: header.to_owned(), ..local.clone() }.call("POST /publish", &json!({ "topic": "t" })).0,
@@ -173,9 +174,9 @@ fn without_a_key_only_this_machine_is_answered_and_its_older_scripts_go_on() {
         remote.headers,
         base64::engine::general_purpose::STANDARD.encode(format!("any:{key}"))
     );
-    assert_eq!([older(""), older(&remote.headers), older(&basic)], [200, 401, 200]);
+    assert_eq!([nodes(""), nodes(&remote.headers), nodes(&basic)], [401, 401, 200]);
     Api { key: Some(key), ..local.clone() }.ctl(&["keys", "revoke", "root"], 0);
-    assert_eq!([older(""), older(&remote.headers), older(&basic)], [200, 401, 401], "it stays closed without keys");
+    assert_eq!([nodes(""), nodes(&remote.headers), nodes(&basic)], [200, 401, 401], "it stays closed without keys");
     assert_eq!(
         http::send(local.address, format!("GET /metrics HTTP/1.0\r\n{}\r\n", remote.headers).as_bytes()).status,
         200

@@ -53,6 +53,7 @@ fn usage_adds_up_across_deletions_and_never_counts_twice() {
         let import = || api.ctl(&["tenants", "import", &file, "--force"], 0);
         api.ctl(&["tenants", "delete", "acme", "--yes"], 0);
         if is_used_meanwhile {
+            api.ctl(&["tenants", "create", "acme"], 0);
             publish();
             until_billed(1);
         }

@@ -145,29 +145,63 @@ fn ten_tenants_that_take_all_the_streams_they_can_get_leave_some_to_others() {
 }
 
 #[test]
-fn the_metrics_can_be_kept_from_the_keys_of_tenants() {
-    let (broker, open) = node_with("metrics_need_key = true", "", &[]);
+fn only_operators_see_the_names_of_tenants_and_queues_in_the_metrics() {
+    let (broker, open) = node();
     let root = open.with_new_key("root", "admin", None);
-    let acme = root.with_new_key("k", "admin", Some("acme"));
-    let status = |api: &Api| {
-        let key = api.key.as_deref().unwrap_or_default();
-        let request = format!("GET /metrics HTTP/1.0\r\nX-Real-Ip: 10.0.0.1\r\nAuthorization: Bearer {key}\r\n\r\n");
-        http::send(broker.address("admin"), request.as_bytes()).status
-    };
-    assert_eq!([&open, &acme, &root].map(status), [401, 403, 200]);
+    let zenith = root.with_new_key("k", "admin", Some("zenith"));
+    root.ok("PUT /queue", &json!({ "tenant": "acme", "name": "orders", "filters": ["t"], "partitions": 1 }));
+    let _client = ann().connect(broker.tcp()).expect("her password");
+    let get = |headers: &str| http::send(root.address, format!("GET /metrics HTTP/1.0\r\n{headers}\r\n").as_bytes());
+    let began = std::time::Instant::now();
+    while !get("").body.contains("queue=\"orders\"") {
+        assert!(began.elapsed() < 3 * PATIENCE, "the queue has no metrics");
+        std::thread::sleep(bifro_tests::POLL);
+    }
+    let afar = "X-Real-Ip: 10.0.0.1\r\n";
+    let with_key = |key: &Option<String>| format!("{afar}Authorization: Bearer {}\r\n", key.as_ref().expect("a key"));
+    assert!(get(&with_key(&root.key)).body.contains("tenant=\"acme\""));
+    for headers in [afar, &with_key(&zenith.key), "Host: evil.example\r\n"] {
+        let page = get(headers).body;
+        assert!(!page.contains("acme") && !page.contains("\"orders\""), "{headers}");
+        assert!(page.contains("bifro_queue_held{tenant=\"other\",queue=\"hidden-"), "alerts still work: {page}");
+    }
+    assert_eq!(get(&with_key(&Some("wrong".to_owned()))).status, 401);
+}
+
+/// A user of the password file, which no deletion removes.
+fn ann() -> Device {
+    Device { login: "acme/ann".into(), secret: "acme/ann-password".into() }
 }
 
 #[test]
-fn a_deletion_warns_of_logins_that_remain_or_keeps_the_name_closed() {
-    let (broker, api) = super::node();
-    let ann = Device { login: "acme/ann".into(), secret: "acme/ann-password".into() };
-    let acme = json!({ "tenant": "acme" });
-    api.ok("POST /tenants", &acme);
-    let deletion = api.until("DELETE /tenant", &acme, |deletion| deletion["done"] == true);
-    assert!(deletion["warning"].as_str().is_some_and(|text| text.contains("through password_file,")), "{deletion}");
-    assert!(ann.connect(broker.tcp()).is_ok());
-    assert!(!api.ctl(&["tenants", "delete", "acme", "--yes", "--keep-closed", "--json"], 0).contains("warning"));
-    assert_eq!(ann.connect(broker.tcp()).err(), Some(Reason::BANNED));
+fn a_deleted_tenant_stays_closed_until_it_is_created_again() {
+    let (broker, api) = node();
+    api.ctl(&["tenants", "create", "acme"], 0);
+    api.ctl(&["tenants", "delete", "acme", "--yes"], 0);
+    let broker = broker.crash().restart();
+    let api = Api::of(&broker);
+    assert_eq!(ann().connect(broker.tcp()).err(), Some(Reason::BANNED));
+    assert!(!api.ctl(&["tenants"], 0).contains("acme"));
+    assert_eq!(api.ok("GET /tenant", &json!({ "tenant": "acme" }))["state"], "deleted");
+    let changes: [&[&str]; 4] = [
+        &["tenants", "resume", "acme"],
+        &["tenants", "set", "acme", "maximum_qos=1"],
+        &["users", "add", "u", "--tenant", "acme"],
+        &["rules", "set", "--tenant", "acme", "allow all #"],
+    ];
+    changes.iter().for_each(|change| assert!(api.ctl(change, 1).contains("tenants create"), "{change:?}"));
+    api.ctl(&["tenants", "create", "acme", "suspended=true"], 0);
+    assert_eq!(ann().connect(broker.tcp()).err(), Some(Reason::BANNED));
     api.ctl(&["tenants", "resume", "acme"], 0);
-    assert!(ann.connect(broker.tcp()).is_ok());
+    assert!(ann().connect(broker.tcp()).is_ok());
+}
+
+#[test]
+fn a_setting_that_would_have_no_effect_is_refused() {
+    let (_broker, api) = node();
+    assert!(api.ctl(&["tenants", "set", "acme", "resend_times_max=9"], 1).contains("without resend_timeout_s"));
+    assert!(api.ctl(&["plans", "set", "p", "resend_times_max=9"], 1).contains("without resend_timeout_s"));
+    api.ctl(&["plans", "set", "p", "resend_timeout_s=5"], 0);
+    api.ctl(&["tenants", "set", "acme", "plan=p"], 0);
+    api.ctl(&["tenants", "set", "acme", "resend_times_max=9"], 0);
 }

@@ -53,7 +53,7 @@ fn only_operators_with_a_certificate_get_in_and_a_reload_renews_the_certificate(
     assert_eq!(notes.next().as_deref(), Some("listening"));
 
     let monitoring = broker.address("monitoring");
-    let statuses = ["/healthz", "/readyz", "/metrics", "/cluster", "/api/v1/clients"]
+    let statuses = ["/healthz", "/readyz", "/metrics", "/api/v1/nodes", "/api/v1/clients"]
         .map(|path| http::get(monitoring, path).status);
     assert_eq!(statuses, [200, 200, 200, 404, 404]);
     assert!(http::metric_values(monitoring, "/metrics", "bifro_api_handshakes_failed_total")[0] >= 3.0);

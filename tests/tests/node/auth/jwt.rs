@@ -6,6 +6,7 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::Broker;
+use bifro_tests::api::Api;
 use serde_json::{Value, json};
 
 const SECRET: &[u8] = b"a secret of more than thirty-two bytes";
@@ -145,4 +146,44 @@ fn a_token_also_expires_while_its_client_is_slowed_down() {
     (0..2).for_each(|_| _ = client.publish("t", &[0; 600], QoS::AtMostOnce, false));
     broker.wait_for_metric("bifro_clients_slowed_total", |slowed| slowed > 0.0);
     client.expect_disconnect(Reason::NOT_AUTHORIZED);
+}
+
+fn refusal_in(broker: &Broker, tenant: &str) -> Option<Reason> {
+    let token = Signer::secret(SECRET).token(None, &claims(json!({ "tenant": tenant })));
+    login(broker.tcp(), Version::V5, "c", Some(("meter", &token))).err()
+}
+
+#[test]
+fn a_misspelt_tenant_is_refused_where_operators_set_up_the_tenants() {
+    let ways: [&[&str]; 2] = [&["tenants", "create", "acme"], &["rules", "set", "--tenant", "acme", "allow all a"]];
+    for way in ways {
+        let broker = with_secret();
+        let api = Api::of(&broker);
+        api.ctl(way, 0);
+        assert_eq!(["acme", "acmee"].map(|name| refusal_in(&broker, name)), [None, Some(Reason::NOT_AUTHORIZED)]);
+        broker.wait_for_log("the remedy", |line| line.contains("acmee") && line.contains("tenants create"));
+        api.ctl(&["tenants", "create", "acmee"], 0);
+        assert_eq!(refusal_in(&broker, "acmee"), None);
+    }
+}
+
+#[test]
+fn tenants_that_exist_only_in_tokens_keep_the_platform_open_to_new_ones() {
+    let broker = with_secret();
+    assert_eq!(refusal_in(&broker, "first"), None);
+    Api::of(&broker).ctl(&["tenants", "create", "large"], 0);
+    assert_eq!(refusal_in(&broker, "second"), None);
+    let broker = broker.stop().restart();
+    assert_eq!(["third", "first"].map(|name| refusal_in(&broker, name)), [None, None]);
+}
+
+#[test]
+fn a_key_lets_any_login_make_a_tenant() {
+    let stopped = with_secret().stop();
+    let file = stopped.dir.join("node.toml");
+    let config = std::fs::read_to_string(&file).expect("it was written");
+    std::fs::write(file, config.replace("[admin]\n", "[admin]\nadmit_unknown_tenants = true\n")).expect("it is ours");
+    let broker = stopped.restart();
+    Api::of(&broker).ctl(&["tenants", "create", "acme"], 0);
+    assert_eq!(refusal_in(&broker, "other"), None);
 }

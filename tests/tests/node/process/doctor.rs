@@ -15,7 +15,9 @@ use std::time::Duration;
 #[track_caller]
 pub(super) fn doctor(mut bifroctl: Command, dir: &Path, exit_code: i32) -> String {
     let output = bifroctl.args(["doctor", "--config", "node.toml"]).current_dir(dir).output().expect("it runs");
-    assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
+    // Some systems keep their temporary files in memory.
+    let is_in_memory = String::from_utf8_lossy(&output.stdout).contains("FAIL  file system");
+    assert_eq!(output.status.code(), Some(if is_in_memory { 1 } else { exit_code }), "{output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
@@ -108,4 +110,20 @@ fn a_limit_of_the_address_space_is_named_and_the_budget_follows() {
     assert_line(&report, "warn  other limits", "RLIMIT_AS or RLIMIT_DATA is 2000 MiB");
     assert_line(&report, "ok    memory", "a budget of 1200 MiB");
     assert_line(&doctor(with("A=b"), &dir.0, 0), "ok    other limits", "");
+}
+
+#[test]
+fn a_data_directory_in_memory_fails() {
+    let dir = Dir(Broker::directory(LISTENER, &[]));
+    let report = doctor(with("BIFRO_NODE__DATA_DIR=/dev/shm/bifro-absent"), &dir.0, 1);
+    assert_line(&report, "FAIL  file system", "a reboot loses");
+}
+
+#[test]
+fn a_setting_without_effect_stops_the_doctor_and_the_node() {
+    let config = format!("{LISTENER}[auth.password_file]\npath = \"passwords\"\n");
+    let dir = Broker::directory(&config, &[("passwords", b"")]);
+    assert_line(&doctor(with("A=b"), &dir, 1), "FAIL  configuration", "checks no client");
+    let mut broker = Broker::launch(under(&["env"], "bifro-uring"), 1, dir);
+    assert_eq!(broker.wait(bifro_tests::PATIENCE).code(), Some(1));
 }

@@ -153,6 +153,7 @@ fn variables_of_other_programs_are_ignored() {
 fn a_reload_keeps_the_variables_and_reads_secret_files_again() {
     let variables = [
         ("BIFRO_TENANT_DEFAULTS__MAXIMUM_QOS", "1"),
+        ("BIFRO_LISTENER__0__AUTH", "['anonymous', 'http']"),
         ("BIFRO_AUTH__HTTP__URL", "http://127.0.0.1:0/unused"),
         ("BIFRO_AUTH__HTTP__HEADERS__X_API_KEY_FILE", "token"),
     ];

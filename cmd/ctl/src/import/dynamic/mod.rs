@@ -26,8 +26,6 @@ const HEADER: [&str; 4] = ["user", "password_hash", "roles", "disabled"];
 const IMPORTED: &str = "dynamic security is imported into users.csv and rules.jsonl; here a client is refused if it \
                         may not publish its will, and subscribeLiteral also allows narrower filters; check clients \
                         that have these";
-const DURABLE: &str = "store.durability is \"fsync\", because a volatile node forgets its users; sessions and retained \
-                       messages are stored too, so give node.data_dir enough room";
 const PARTIAL: &str = "a subscription is accepted if some of its topics are readable, and gets only those; to refuse \
                        it, set partial_subscription_enabled = false";
 const UNSUBSCRIBE: &str = "defaultACLAccess forbids unsubscribing, but here every client may unsubscribe; check that \
@@ -77,7 +75,6 @@ pub(super) fn translate(plugin: &Plugin, user_is_client_id: bool, report: &mut R
     let Translation { lists, bound, .. } = out;
     let notes = [
         (true, IMPORTED),
-        (true, DURABLE),
         (partial_subscriptions, PARTIAL),
         (!defaults.unsubscribe, UNSUBSCRIBE),
         (allows_by_default, DEFAULTS),

@@ -183,9 +183,7 @@ impl Row {
             (Way::NewPassword, Login::Users) => call(set_user, json!({ "user": "dev", "generate_secret": true })),
             (Way::SuspendTenant, _) => call("POST /tenant/suspend", json!({})),
             (Way::DeleteTenant, _) => {
-                until("it is gone", || {
-                    self.call(site, "DELETE /tenant", json!({ "keep_closed": true }))["done"] == true
-                });
+                until("it is gone", || self.call(site, "DELETE /tenant", json!({}))["done"] == true);
             }
             (Way::RuleInApi, _) => {
                 let rule = format!("deny all user={:?} #", self.user());

@@ -51,7 +51,7 @@ fn qos_and_properties_are_copied_over_tls() {
     fill(plain, Version::V5, 3, b"\0\xff", &properties);
     let login = "--from-cafile ca.pem --from-username ann";
     copy(&site, tls, &node, &format!("{login} --from-password wrong")).assert(false, &["refused the connection"]);
-    copy(&site, tls, &node, &format!("{login} --from-password-file secret"))
+    copy(&site, tls, &node, &format!("{login} --from-password-file secret --expect 3"))
         .assert(true, &["(MQTT 5): 3 retained\n", "0 retained before, 3 now", "\n3 copied and verified"]);
     let mut client = Client::connect(node.tcp(), Version::V5, "reader");
     for (index, qos) in ALL_QOS.into_iter().enumerate() {
@@ -95,9 +95,10 @@ fn messages_of_the_target_are_replaced_only_on_request() {
     fill(new.tcp(), Version::V5, 2, b"new", &[]);
     let site = Site::new(&[]);
     let kept = ["(MQTT 3.1.1): 3 retained", "1 copied and verified, 2 already", "another payload on the target: 2"];
-    copy(&site, old.tcp(), &new, "").assert(true, &kept);
+    copy(&site, old.tcp(), &new, "").assert(false, &[&kept[..], &["gives no count", "--expect"]].concat());
+    copy(&site, old.tcp(), &new, "--expect 3").assert(true, &["3 already on the target"]);
     copy(&site, old.tcp(), &new, "--expect 4").assert(false, &["sent 3 of 4", kept[2]]);
-    copy(&site, old.tcp(), &new, "--overwrite -t t/0 -t t/1").assert(true, &["\n2 copied and verified"]);
+    copy(&site, old.tcp(), &new, "--overwrite -t t/0 -t t/1 --expect 2").assert(true, &["\n2 copied and verified"]);
 }
 
 #[test]
@@ -121,4 +122,21 @@ fn a_payload_that_is_wrongly_marked_as_text_is_named_and_the_others_are_copied()
     fill(address, Version::V5, 1, b"21 \xb0C", &[1, 1]);
     copy(&site, address, &node, "")
         .assert(false, &["\"t/0\": its payload is marked as UTF-8", "2 copied and verified"]);
+}
+
+#[test]
+fn messages_that_the_rules_of_the_source_hide_are_an_error() {
+    if !has_mosquitto() {
+        return;
+    }
+    let [address] = free_addresses();
+    let site = open_site(address, "sys_interval 1\nacl_file acl");
+    site.write("acl", "topic write #\ntopic read t/0\ntopic read $SYS/#\n");
+    let (_mosquitto, node) = (site.start_mosquitto(), Broker::start(1, ""));
+    fill(address, Version::V5, 3, b"value", &[]);
+    let mut watcher = Client::connect(address, Version::V5, "watcher");
+    watcher.subscribe("$SYS/broker/retained messages/count", QoS::AtMostOnce);
+    // The first count that is made after the messages were stored.
+    while matches!(watcher.recv_publish().packet(), Packet::Publish(publish) if publish.retain) {}
+    copy(&site, address, &node, "").assert(false, &["1 copied and verified", "but has sent 1", "--expect 1"]);
 }

@@ -50,7 +50,8 @@ fn lines_without_a_counterpart_are_listed_without_their_values() {
         ["conf:1: pid_file: ", "bridge.conf:2: connection: ", "conf:3: remote_password: ", "conf:4: include_dir"];
     outcome.assert(true, &notes);
     let config = site.read("out/node.toml");
-    assert_contains(&config, &["auth = [\"anonymous\"]\nbind = \"127.0.0.1:1883\"", "\"volatile\"", notes[1]]);
+    assert_contains(&config, &["auth = [\"anonymous\"]\nbind = \"127.0.0.1:1883\"", notes[1]]);
+    assert!(!config.contains("volatile"), "without `persistence true`, the node stores its data all the same");
     assert!(!(config + &outcome.text).contains("hunter2"));
 }
 
@@ -188,12 +189,12 @@ fn the_plugins_for_passwords_and_acls_are_imported() {
 }
 
 #[test]
-fn the_plugin_for_persistence_makes_the_node_durable_and_locks_no_listener() {
+fn the_plugin_for_persistence_locks_no_listener() {
     let library = "/lib/mosquitto_persist_sqlite.so";
     for plugin in [format!("plugin {library}"), format!("plugin_load p {library}\nplugin_use p")] {
         let plugin = format!("{plugin}\nplugin /lib/mosquitto_sparkplug_aware.so");
         let site = site(&format!("allow_anonymous true\nlistener 1883\n{plugin}"));
         site.import().assert(true, &["listeners: 1,"]);
-        assert_contains(&site.read("out/node.toml"), &["durability = \"fsync\"", "auth = [\"anonymous\"]"]);
+        assert_contains(&site.read("out/node.toml"), &["auth = [\"anonymous\"]"]);
     }
 }
