@@ -168,7 +168,11 @@ mod tests {
     fn a_blob_leaves_room_for_the_log() {
         let dir = tempfile::tempdir().expect("a directory");
         let data = DataDir::open(dir.path()).expect("a directory");
-        let log = WalConfig { reserve_bytes: 800, space_probe: Some(Arc::new(|| Ok(507))), ..WalConfig::default() };
+        let log = WalConfig {
+            reserve_bytes: 800,
+            space_probe: Some(std::sync::Arc::new(|| Ok(507))),
+            ..WalConfig::default()
+        };
         let files = BlobFiles::open(&data, log).expect("it opens");
         let write = |payload| files.write(BlobId::of([1, 2], payload), payload).map_err(|error| error.kind());
         assert_eq!([write(PAYLOAD), write(&PAYLOAD[1..])], [Err(ErrorKind::StorageFull), Ok(())]);

@@ -119,3 +119,9 @@ pub(crate) fn check_recorded(name: &str, messages: &[Remote]) {
 fn messages_are_as_recorded() {
     check_recorded("services", &every_message());
 }
+
+#[test]
+fn messages_of_late_wills_are_as_recorded() {
+    let will = Remote::SetLateWill { req: 28, replica: b"a replica".to_vec(), lost_for_us: 29 };
+    check_recorded("late-wills", &[will, Remote::WillOutdated { req: 28 }]);
+}
