@@ -1,15 +1,19 @@
-//! `bifroctl doctor`: what a node started here, by this user and with these limits, would get.
+//! `bifroctl doctor`: what a node started here, by this user and with these limits, would get. If an older
+//! release runs here, it also says what an upgrade would refuse.
 
 mod disk;
 mod machine;
 mod network;
+mod upgrade;
 
 use super::Console;
+use super::endpoint::Admin;
 use super::error::CtlError;
 use bifro_config::{Environment, Loaded, Source};
 use bifro_node::node;
 use bifro_node::selfcheck::directory;
 use clap::Args;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// Where the chart and the packages have the configuration.
@@ -17,13 +21,17 @@ const INSTALLED: [&str; 2] = [crate::pod::CONFIG, "/etc/bifro-uring/node.toml"];
 /// The variables of the systemd unit.
 const UNIT_VARIABLES: &str = "/etc/default/bifro-uring";
 
-/// Checks this machine for a node.
+/// Checks this machine for a node, and a running cluster for an upgrade.
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
     /// The node's configuration file. Default: that of the installed package, if any. BIFRO_ variables apply as they do
     /// for the node.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Admin endpoint of a cluster to ask what this release would refuse. Default: the node that runs with the
+    /// configuration, if it has an older release. The key comes from BIFROCTL_KEY.
+    #[arg(long, visible_alias = "admin")]
+    url: Option<String>,
 }
 
 /// The result of one check. Warnings and failures include the remedy.
@@ -31,7 +39,7 @@ enum Verdict {
     Ok(String),
     /// The node would start, with a drawback.
     Warn(String),
-    /// The node would not start, or would lose its data.
+    /// The node would not start, would lose its data, or would refuse what works today.
     Fail(String),
 }
 
@@ -75,11 +83,22 @@ impl DoctorArgs {
         let (config, shards) = (&loaded.config, node::shard_count(&loaded));
         let mut report = vec![("configuration", files)];
         report.extend(machine::examine(config, shards));
-        let is_running = self.config.is_none() && disk::is_in_use(config);
+        let is_running = (self.config.is_none() || self.url.is_some()) && disk::is_in_use(config);
         report.extend(disk::examine(config, is_running));
         report.extend(network::examine(config, shards, is_running));
+        let of_node = config.admin.bind.filter(|bind| bind.port() != 0 && disk::is_in_use(config)).map(reachable);
+        if let Some(url) = self.url.clone().or(of_node) {
+            match Admin::at(url).open() {
+                Ok(endpoint) => report.extend(upgrade::examine(&endpoint, &loaded, self.url.is_some())),
+                Err(error) => report.push(("upgrade", Verdict::Fail(error.to_string()))),
+            }
+        }
         report
     }
+}
+
+fn reachable(bind: SocketAddr) -> String {
+    if bind.ip().is_unspecified() { format!("localhost:{}", bind.port()) } else { bind.to_string() }
 }
 
 /// The variables of this process over those of the unit.

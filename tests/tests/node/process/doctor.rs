@@ -3,9 +3,13 @@
 use super::command_line::Dir;
 use super::container::under;
 use super::environment::LISTENER;
-use bifro_tests::Broker;
+use bifro_core::client::Version;
+use bifro_core::message::QoS;
+use bifro_tests::api::Api;
 use bifro_tests::foreign::has;
 use bifro_tests::seccomp::{self, Action, IO_URING};
+use bifro_tests::{Broker, Client};
+use serde_json::json;
 use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -126,4 +130,34 @@ fn a_setting_without_effect_stops_the_doctor_and_the_node() {
     assert_line(&doctor(with("A=b"), &dir, 1), "FAIL  configuration", "checks no client");
     let mut broker = Broker::launch(under(&["env"], "bifro-uring"), 1, dir);
     assert_eq!(broker.wait(bifro_tests::PATIENCE).code(), Some(1));
+}
+
+#[test]
+fn a_node_of_the_previous_release_is_asked_what_an_upgrade_would_refuse() {
+    let Some(previous) = bifro_tests::release::released() else { return };
+    let node = Broker::begin_as(&previous, 1, LISTENER, &[]).until_ready();
+    let (api, dir) = (Api::of(&node), Dir(Broker::directory(LISTENER, &[])));
+    let examine = || {
+        let mut command = api.command(&["doctor", "--config", "node.toml"]);
+        command.args(["--url", &node.address("admin").to_string()]).current_dir(&dir.0);
+        String::from_utf8(command.output().expect("it runs").stdout).expect("text")
+    };
+    assert_line(&examine(), "ok    upgrade", "shows nothing");
+
+    let connector = json!({ "name": "c", "kind": "kafka", "url": "kafka://127.0.0.1:1", "filters": ["in/#"],
+        "key": "${json.id}", "paused": true });
+    api.ok("PUT /connector", &connector);
+    let rules = ["allow subscribe $queue/named", "allow all dollar #"];
+    api.ok("PUT /rules", &json!({ "scope": "tenant", "rules": rules }));
+    let _workers = [("named", QoS::AtMostOnce), ("broad", QoS::AtLeastOnce)].map(|(name, qos)| {
+        api.ok("PUT /queue", &json!({ "name": name, "filters": [name] }));
+        let mut worker = Client::connect(node.tcp(), Version::V5, name);
+        assert_eq!(worker.subscribe(&format!("$queue/{name}"), qos), qos as u8);
+        worker
+    });
+    let report = examine();
+    assert_line(&report, "FAIL  connector", "set partitions = 1");
+    assert_line(&report, "FAIL  worker", "\"named\" of \"default\" would get no jobs");
+    assert_line(&report, "FAIL  worker", "\"broad\" of \"default\" would be denied");
+    assert_eq!(report.matches("FAIL  worker").count(), 2, "{report}");
 }
