@@ -202,7 +202,7 @@ impl Cluster<'_> {
             self.report.push(("logins", Verdict::Warn(text.to_owned())));
         }
         let has_others = self.loaded.auth_chains().iter().flatten().any(|kind| *kind != ProviderKind::Database);
-        if auth.has_rules_for_all_logins() && has_others {
+        if auth.database.as_ref().is_some_and(|database| database.has_rules_for_all_logins()) && has_others {
             let text = "rules_query would also restrict the clients of other providers: give them rows, or set \
                         rules_for_all_logins = false";
             self.report.push(("logins", Verdict::Warn(text.to_owned())));
