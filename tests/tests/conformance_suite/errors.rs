@@ -211,18 +211,25 @@ fn a_packet_above_the_servers_maximum_closes_the_connection_before_its_body_is_t
     }
 }
 
-/// [MQTT5-3.2.2-15]: without `disconnect_on_excess`, since a client that is closed for it sends the same again.
+/// [MQTT5-3.2.2-15]: without `disconnect_on_excess`, since a client that is closed for it sends the same again. MQTT 3
+/// has no other way to refuse QoS 1.
 #[test]
 fn a_publish_above_the_servers_maximum_is_refused_alone() {
     for version in ALL {
-        let (mut client, _) = join_tenant("small", version);
-        for payload in [100_000, 3_000_000] {
-            let expected = if version == Version::V5 { Reason::QUOTA_EXCEEDED } else { Reason::SUCCESS };
-            assert_eq!(client.publish_acked("fits", &vec![b'x'; payload]), expected);
-            client.publish("fits", &vec![b'x'; payload], AT_MOST_ONCE, false);
+        for payload in [100_000, 3_000_000].map(|bytes| vec![b'x'; bytes]) {
+            let (mut client, _) = join_tenant("small", version);
+            client.publish("fits", &payload, AT_MOST_ONCE, false);
+            if version == Version::V5 {
+                assert_eq!(client.publish_acked("fits", &payload), Reason::QUOTA_EXCEEDED);
+            }
+            assert!(!client.publish_acked("fits", b"x").is_error());
+            client.expect_silence();
         }
-        assert!(!client.publish_acked("fits", b"x").is_error());
-        client.expect_silence();
+    }
+    for version in [Version::V31, Version::V311] {
+        let (mut client, _) = join_tenant("small", version);
+        client.publish("fits", &vec![b'x'; 100_000], AT_LEAST_ONCE, false);
+        client.expect_closed();
     }
 }
 

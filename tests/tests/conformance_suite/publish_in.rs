@@ -201,9 +201,13 @@ fn a_payload_above_the_tenants_limit_is_refused() {
     for version in ALL {
         let (mut client, _) = join_tenant("small", version);
         assert!(!client.publish_acked("fits", &[b'x'; 1024]).is_error());
-        let refused = if version == Version::V5 { Reason::QUOTA_EXCEEDED } else { Reason::SUCCESS };
-        assert_eq!(client.publish_acked("fits", &[b'x'; 1025]), refused);
-        client.expect_silence();
+        if version == Version::V5 {
+            assert_eq!(client.publish_acked("fits", &[b'x'; 1025]), Reason::QUOTA_EXCEEDED);
+            client.expect_silence();
+        } else {
+            client.publish("fits", &[b'x'; 1025], AT_LEAST_ONCE, false);
+            client.expect_closed();
+        }
         let (mut client, _) = join_tenant("exact", version);
         assert!(!client.publish_acked("fits", &[b'x'; 1024]).is_error());
         client.publish("fits", &[b'x'; 1025], AT_LEAST_ONCE, false);

@@ -178,8 +178,7 @@ fn a_tenant_that_fills_the_disk_is_refused_while_a_small_one_still_has_room() {
 #[test]
 fn a_full_disk_refuses_new_messages_and_consumption_makes_room() {
     let Some(disk) = Disk::sized("96M") else { return };
-    let settings = "[tenant_defaults]\ninbox_messages_max = 1000000\n";
-    let broker = Broker::start_with(1, &disk.config("fsync", 40, settings), &[]);
+    let broker = Broker::start_with(1, &disk.config("fsync", 40, ""), &[]);
     let options = persistent(V5, "away");
     let (mut client, _) = Client::connect_with(broker.tcp(), &options);
     client.subscribe("q", AtLeastOnce);
@@ -187,23 +186,13 @@ fn a_full_disk_refuses_new_messages_and_consumption_makes_room() {
     client.disconnect();
     let mut publisher = Client::connect(broker.tcp(), V5, "publisher");
     let payload = [b'x'; 16 << 10];
-    let mut stored = 0;
-    loop {
-        let reason = {
-            let id = publisher.publish("q", &payload, AtLeastOnce, false);
-            let received = publisher.recv();
-            let Packet::PubAck(ack) = received.packet() else { panic!("not a PUBACK: {received:?}") };
-            assert_eq!(Some(ack.packet_id), id);
-            ack.reason
-        };
-        if reason == Reason::QUOTA_EXCEEDED {
-            break;
-        }
-        assert_eq!(reason, Reason::SUCCESS);
-        stored += 1;
-        assert!(stored < 20_000, "the disk never fills");
-    }
-    assert!(stored > 100 && broker.metric("bifro_wal_space_short") == 1.0);
+    let stored = 300;
+    (0..stored).for_each(|_| assert_eq!(publisher.publish_acked("q", &payload), Reason::SUCCESS));
+    // A session alone reaches its share long before the disk is full.
+    let free = broker.metric("bifro_wal_space_free_bytes");
+    std::fs::write(disk.mount_point().join("other"), vec![1; free as usize - (34 << 20)]).expect("there is room");
+    broker.wait_for_metric("bifro_wal_space_short", |is_short| is_short == 1.0);
+    assert_eq!(publisher.publish_acked("q", &payload), Reason::QUOTA_EXCEEDED);
     let (mut client, _) = Client::connect_with(broker.tcp(), &options);
     assert_eq!(client.recv_publishes(stored).len(), stored);
     client.disconnect();

@@ -260,10 +260,10 @@ fn newer_messages_without_the_retain_flag_hide_no_retained_value_after_a_break()
     PropertyWriter::new(&mut slow.properties).u16(PropertyId::ReceiveMaximum, 2);
     let mut device = Client::connect_with(broker.tcp(), &slow).0;
     device.subscribe("t/#", AtLeastOnce);
-    device.recv_publish();
+    let mut values = BTreeSet::from([payload(&device.recv_publish())]);
     publish_all("event", false);
     drop(device);
-    let (mut device, mut values) = (Client::connect_with(broker.tcp(), &persistent(V5, "device")).0, BTreeSet::new());
+    let mut device = Client::connect_with(broker.tcp(), &persistent(V5, "device")).0;
     while values.len() < TOPICS {
         values.extend(device.recv_publishes(1).iter().map(payload).filter(|text| text.starts_with("value")));
     }

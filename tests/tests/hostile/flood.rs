@@ -204,21 +204,20 @@ fn row_29_many_small_messages_for_one_who_is_away_are_kept_up_to_the_limit() {
         let (mut away, _) = Client::connect_with(arena.tcp(), &options);
         assert_eq!(away.subscribe("row29/#", QoS::AtLeastOnce), 1);
         away.disconnect();
-        let mut offender = arena.client(Version::V311, "offender");
+        let (mut offender, mut stored) = (arena.client(Version::V5, "offender"), 0);
         for number in 0..100_u16 {
             let burst: Vec<u8> = (0..60_u16)
                 .flat_map(|n| {
                     let id = (number * 60 + n + 1).to_be_bytes();
-                    packet(0x32, &[&field(b"row29/away"), &id, &[7; 32]])
+                    packet(0x32, &[&field(b"row29/away"), &id, &block(Version::V5, &[]), &[7; 32]])
                 })
                 .collect();
             offender.send_bytes(&burst);
             for _ in 0..60 {
-                assert!(matches!(offender.recv().packet(), Packet::PubAck(_)));
+                stored += u32::from(matches!(offender.recv().packet(), Packet::PubAck(ack) if !ack.reason.is_error()));
             }
         }
-        let held = arena.broker.metric("bifro_inbox_messages");
-        assert!((1.0..=1000.0).contains(&held), "{held} messages are queued");
+        assert_eq!((stored, arena.broker.metric("bifro_inbox_messages")), (1000, 1000.0));
         arena.check();
         options.clean = true;
         Client::connect_with(arena.tcp(), &options).0.disconnect();

@@ -239,9 +239,13 @@ fn row_27_a_topic_of_65535_bytes_is_carried_and_one_of_too_many_levels_is_refuse
         let refused = if version == Version::V5 { Reason::TOPIC_FILTER_INVALID.0 } else { 0x80 };
         assert_eq!(client.subscribe(&deep, QoS::AtMostOnce), refused);
         assert_eq!(client.subscribe(&vec!["+"; 32_768].join("/"), QoS::AtMostOnce), refused);
-        let refused = if version == Version::V5 { Reason::TOPIC_NAME_INVALID } else { Reason::SUCCESS };
-        assert_eq!(client.publish_acked(&deep, b"deep"), refused);
-        client.expect_silence();
+        if version == Version::V5 {
+            assert_eq!(client.publish_acked(&deep, b"deep"), Reason::TOPIC_NAME_INVALID);
+            client.expect_silence();
+        } else {
+            client.publish(&deep, b"deep", QoS::AtLeastOnce, false);
+            client.expect_closed();
+        }
     }
     arena.check();
     arena.finish(24 * MIB);
