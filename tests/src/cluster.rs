@@ -142,7 +142,8 @@ pub fn until_linked(nodes: Vec<Broker>, cores: u16) -> Vec<Broker> {
 pub fn page(node: &Broker) -> Value {
     // Releases before 0.6 have this route, and their API lacks the parameter `loads`.
     let mut answer = crate::http::get(node.address("admin"), "/cluster");
-    let mut keys = crate::api::keys_of_test().into_iter().map(Some).chain([None]);
+    // A node may learn of the first key between two attempts, so the attempt without a key comes first.
+    let mut keys = [None].into_iter().chain(crate::api::keys_of_test().into_iter().map(Some));
     while let Some(key) = keys.next().filter(|_| answer.status != 200) {
         let request = Api { key, ..Api::of(node) }.request("GET /nodes", &json!({ "loads": false }));
         answer = crate::http::send(node.address("admin"), request.as_bytes());
