@@ -189,25 +189,6 @@ groups:
             Let its client connect, or end the session:
             `bifroctl sessions end CLIENT --tenant TENANT`.
 
-      - alert: BifroSessionFilling
-        expr: max by (job, tenant, client_id, user) (bifro_session_fill_ratio) >= 0.5
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "The session of {{ $labels.tenant }}/{{ $labels.client_id }} has reached half of its limit"
-          description: >-
-            When it is full, the publishes that it matches fail. Let its client connect, or end the session:
-            `bifroctl sessions end CLIENT --tenant TENANT`.
-
-      - alert: BifroSessionRefusing
-        expr: max by (job, tenant, client_id, user) (bifro_session_refusing) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "The session of {{ $labels.tenant }}/{{ $labels.client_id }} is full and refuses publishers"
-          description: >-
-            Let its client connect, or end the session:
-            `bifroctl sessions end CLIENT --tenant TENANT`.
-
       - alert: BifroPublishesTimingOut
         expr: increase(bifro_publish_timeouts_total[5m]) > 0
         labels: {severity: warning}
@@ -269,14 +250,6 @@ groups:
         annotations:
           summary: "Queue {{ $labels.tenant }}/{{ $labels.queue }} is held by an error that needs a repair"
           description: "`bifroctl queue show` names the error. Delivery goes on by itself after the repair."
-
-      - alert: BifroConnectorAwaitsResume
-        expr: max by (job, tenant, queue) (bifro_queue_awaits_resume) > 0
-        for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: "Connector {{ $labels.tenant }}/{{ $labels.queue }} is paused after a restore, or in a copy"
-          description: "Check that its target is the right one, and run `bifroctl connector resume`."
 
       - alert: BifroConnectorAwaitsResume
         expr: max by (job, tenant, queue) (bifro_queue_awaits_resume) > 0
