@@ -9,6 +9,7 @@ use bifro_tests::foreign::{cached, checkout, has, is_here};
 use bifro_tests::{Broker, http, process};
 use serde_json::{Value, json};
 use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
@@ -33,6 +34,8 @@ impl Keycloak {
         let log = File::create(dir.join("log")).unwrap();
         let mut script = Command::new(checkout().join("scripts/keycloak.sh"));
         script.arg(address.port().to_string()).stdout(log.try_clone().unwrap()).stderr(log);
+        // Its start script runs Java as a child, which must end too.
+        script.process_group(0);
         let mut keycloak = Self { url: format!("http://{address}"), dir, child: script.spawn().unwrap() };
         let deadline = Instant::now() + START_PATIENCE;
         while keycloak.admin_token().is_none() {
@@ -82,7 +85,9 @@ impl Keycloak {
 
 impl Drop for Keycloak {
     fn drop(&mut self) {
-        let _ = self.child.kill().and_then(|()| self.child.wait());
+        // SAFETY: the call takes no pointers, and the group has only the processes of this server.
+        unsafe { libc::killpg(self.child.id().cast_signed(), libc::SIGKILL) };
+        let _ = self.child.wait();
         let _ = fs::remove_dir_all(&self.dir);
     }
 }
