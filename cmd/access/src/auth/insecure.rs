@@ -1,5 +1,5 @@
-//! Finds the servers that decide about logins and rights, but are reached without verified TLS. Anybody on the way to
-//! such a server could read passwords and hashes, and answer in its place.
+//! Finds the servers of logins and webhooks that are reached without verified TLS. Anybody on the way to such a server
+//! could read passwords, hashes and events, and answer in its place.
 
 use super::AuthConfig;
 use bifro_core::config::AdminConfig;
@@ -16,6 +16,8 @@ pub fn servers(auth: &AuthConfig, admin: &AdminConfig) -> Vec<(String, String)> 
         ("auth.http.url".to_owned(), auth.http.as_ref().map(|http| http.url.clone())),
         ("admin.oidc.issuer_url".to_owned(), admin.oidc.as_ref().map(|oidc| oidc.issuer_url.clone())),
         ("admin.authorization_url".to_owned(), Some(admin.authorization_url.clone())),
+        ("admin.tenants_url".to_owned(), Some(admin.tenants_url.clone())),
+        ("admin.events_url".to_owned(), Some(admin.events_url.clone())),
     ];
     for table in auth.jwt_tables() {
         urls.push((table.key(table.url_key()), table.url().map(str::to_owned)));
@@ -75,6 +77,14 @@ mod tests {
             let found = keys(&format!("insecure_hosts = ['trusted']\n[database]\nurl = '{url}'\n{more}"));
             assert_eq!(found, Vec::from_iter(is_refused.then_some("auth.database.url")), "{url}");
         }
+    }
+
+    #[test]
+    fn a_webhook_on_another_machine_needs_https() {
+        let urls = "authorization_url = 'http://a/'\ntenants_url = 'http://a/'\nevents_url = 'http://a/'";
+        let admin: AdminConfig = toml::from_str(urls).expect("a table");
+        let found = Vec::from_iter(servers(&AuthConfig::default(), &admin).into_iter().map(|(key, _)| key));
+        assert_eq!(found, ["admin.authorization_url", "admin.tenants_url", "admin.events_url"]);
     }
 
     #[test]
