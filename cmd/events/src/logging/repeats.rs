@@ -116,7 +116,11 @@ impl Repeats {
             (Some(client), _) => (&client.user, &client.client_id).hash(&mut hasher),
             (None, Some(unauthenticated)) => match &unauthenticated.client_id {
                 Some(client_id) => (client_id, &unauthenticated.user).hash(&mut hasher),
-                None => (unauthenticated.listener, unauthenticated.peer.map(|peer| peer.ip())).hash(&mut hasher),
+                // Devices behind one address may fail their handshakes for different reasons.
+                None => {
+                    let address = unauthenticated.peer.map(|peer| peer.ip());
+                    (unauthenticated.listener, address, &event.detail).hash(&mut hasher);
+                }
             },
             (None, None) => {}
         }
@@ -189,6 +193,16 @@ mod tests {
         assert!(repeats.admit(start, &from(2, 500)));
         let of = |tenant: &str| Event::of(EventKind::MsgRetainedError, None, "full").in_tenant(&tenant.into());
         assert_eq!(["one", "one", "two"].map(|tenant| repeats.admit(start, &of(tenant))), [true, false, true]);
+    }
+
+    #[test]
+    fn each_cause_of_a_failed_handshake_has_a_line() {
+        let (mut repeats, start) = (Repeats::default(), Instant::now());
+        let failed = |why: &str| Event { detail: why.into(), ..by("").by(Unauthenticated::default()) };
+        assert_eq!(
+            ["expired", "revoked", "expired"].map(|why| repeats.admit(start, &failed(why))),
+            [true, true, false]
+        );
     }
 
     #[test]
