@@ -113,7 +113,7 @@ fn each_sound_key_and_signature_is_admitted_and_each_other_is_named() {
         (P256, "p521", "-sha384", None),
         ("ed25519", "p521", "-sha512", None),
         ("rsa:2048", "ed", "", None),
-        ("rsa-pss", "rsa", &digest_salt, None),
+        (P256, "rsa", &digest_salt, None),
         (P256, "rsa", &long_salt, Some("rsa_pss_saltlen:digest")),
         (P256, "rsa", "-md5", Some("MD5, which can be forged")),
         (P256, "p256", "-sha1", Some("SHA-1, which can be forged")),
@@ -124,6 +124,9 @@ fn each_sound_key_and_signature_is_admitted_and_each_other_is_named() {
         files.issue("device", key, ca, signing, CLIENT);
         files.expect(&broker, "device", "", cause);
     }
+    // With TLS 1.2, rustls does not ask for this kind of key.
+    files.issue("device", "rsa-pss", "rsa", "", CLIENT);
+    assert!(files.connects(broker.address("tls"), "-tls1_3 -cert device.pem -key device.key", None));
 }
 
 #[test]

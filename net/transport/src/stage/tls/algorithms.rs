@@ -121,7 +121,7 @@ pub(super) static ALGORITHMS: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorit
         (SignatureScheme::RSA_PKCS1_SHA384, &[fast::RSA_PKCS1_2048_8192_SHA384]),
         (SignatureScheme::RSA_PKCS1_SHA256, &[fast::RSA_PKCS1_2048_8192_SHA256]),
         (SignatureScheme::ECDSA_NISTP521_SHA512, &[&P521_SHA512, &P384_SHA512, &P256_SHA512]),
-        // rsa_pss_pss_sha256 (RFC 8446, 4.2.3), for which rustls has no name.
+        // rsa_pss_pss_sha256 (RFC 8446, 4.2.3), for which rustls has no name. It offers that only in TLS 1.3.
         (SignatureScheme::Unknown(0x0809), &[&PSS_KEY_SHA256]),
     ],
 };
