@@ -151,7 +151,8 @@ fn a_changed_certificate_and_a_changed_address_take_effect() {
     publish(&node, [("telemetry/a", "3")]);
     until_state(&node, HOOK, "retrying", "no connection");
     let moved = Service::new();
-    reconfigure(&node, &first_url, &url(moved.address));
+    moved.present(&new.issue("service", &["localhost"], false));
+    reconfigure(&node, &first_url, &format!("https://localhost:{}/in", moved.address.port()));
     until_empty(&node, HOOK);
     assert_eq!([service.payloads(), moved.payloads()], [&["1", "2"][..], &["3"]]);
 }
