@@ -23,7 +23,8 @@ const DOORS: [&str; 6] = ["users", "password_file", "scram", "jwt", "http", "dat
 const QUERIES: &str = r#"
 hash = "plain"
 user_query = "SELECT password_hash, tenant, 'dev' AS username FROM logins WHERE tenant || '/dev' = ${username}"
-rules_query = "SELECT 'deny' AS permission, 'all' AS action, '#' AS topic FROM logins WHERE tenant = ${tenant} AND mute"
+rules_query = """SELECT 'deny' AS permission, 'all' AS action, '#' AS topic FROM logins
+    WHERE tenant = ${tenant} AND ${username} <> 'heir' AND mute"""
 "#;
 
 pub(super) struct Site {
