@@ -209,8 +209,10 @@ fn births_survive_a_crash_and_have_a_limit() {
     );
 
     publish(&node, [quiet.birth(&["a"])]);
-    let mut many = Vec::from_iter((0..38).map(Edge::new));
-    publish(&node, many.iter_mut().map(|edge| edge.birth(&long_names(0, 100))));
+    for mut edge in (0..38).map(Edge::new) {
+        publish(&node, [edge.birth(&long_names(0, 100))]);
+        until_empty(&node, NAME);
+    }
     node.wait_for_metric("bifro_api_births_refused_total", |count| count > 0.0);
     publish(&node, [quiet.data(&[(0, 3)])]);
     until("the old birth is used", || values(&service, "quiet") == ["a=1", "a=3"]);
