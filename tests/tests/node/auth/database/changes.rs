@@ -82,11 +82,12 @@ fn a_refresh_cancels_delayed_messages_that_have_lost_their_right_but_not_for_a_n
     let broker = database.broker(&recipe("EMQX"));
     for user in ["rotated", "deleted", "denied"] {
         database.add_user(user);
+        database.add_rules(user, &["allow all lamp"]);
         assert_eq!(connect(&broker, user).publish_acked("$delayed/600/lamp", b""), Reason::SUCCESS);
     }
     database.sql("UPDATE mqtt_user SET password_hash = encode(sha256('newsalt'), 'hex') WHERE username = 'rotated'");
     database.sql("DELETE FROM mqtt_user WHERE username = 'deleted'");
-    database.add_rules("denied", &["deny all lamp"]);
+    database.sql("DELETE FROM mqtt_acl WHERE username = 'denied'");
     let api = Api::of(&broker);
     api.until("POST /users/refresh", &json!({}), |done| done["unanswered"] == json!([]));
     assert_eq!(api.column("/delayed", &json!({}), "/user"), ["rotated"]);
