@@ -231,15 +231,16 @@ fn without_their_order_the_jobs_of_one_key_run_at_the_same_time() {
     assert_eq!([(); 3].map(|()| job(&client.recv()).1), [1, 2, 3]);
 }
 
+/// Only the new partitions have the second filter, so no message is queued in both layouts.
 #[test]
-fn a_key_keeps_its_order_when_the_queue_gets_other_partitions() {
+fn new_partitions_are_read_only_when_the_old_ones_are_empty() {
     let node = nodes::one(JOBS, &[]);
     publish(&node, jobs(0..200));
-    nodes::reconfigure(&node, "filters =", "partitions = 3\nfilters =");
-    until_queue(&node, "jobs", |queue| items(&queue["partitions"]).len() == 7);
-    publish(&node, jobs(200..220));
-    work(&mut [worker(&node, Version::V5, "worker")], 220);
-    until_empty(&node, "jobs");
+    nodes::reconfigure(&node, "filters = [", "partitions = 1\nfilters = [\"later\", ");
+    let later = json!({ "topic": "later", "payload": "200", "qos": 1 });
+    Api::of(&node).until("POST /publish", &later, |receipt| receipt["receivers"] == 1);
+    let received = worker(&node, Version::V5, "worker").recv_publishes(201);
+    assert_eq!(received.iter().position(|it| job(it).1 == 200), Some(200));
 }
 
 #[test]
