@@ -71,7 +71,7 @@ struct Report {
 impl Report {
     fn is_like(&self, other: &Self) -> bool {
         let sizes = |report: &Self| {
-            let of_disk = report.disk.map_or_default(|disk| [disk.size, disk.spare, disk.stored.unwrap_or(0)]);
+            let of_disk = report.disk.map_or_default(|disk| [disk.size, disk.spare, disk.stored]);
             Vec::from_iter(of_disk.into_iter().chain([report.queued]).chain(report.tenants.values().copied()))
         };
         let is_near = |(one, other): (u64, u64)| one.abs_diff(other) <= (one / NOTABLE_PARTS).max(NOTABLE_BYTES_MIN);
@@ -101,7 +101,12 @@ impl Call for Tell {
 
 /// Puts the first shares in force, and keeps them up to date.
 pub(super) async fn start(control: &Arc<Control>) {
-    let mut watch = Watch { control: control.clone(), stored: None, told: Report::default(), told_to: BTreeSet::new() };
+    let mut watch = Watch {
+        control: control.clone(),
+        stored: (0, Instant::now()),
+        told: Report::default(),
+        told_to: BTreeSet::new(),
+    };
     watch.look().await;
     spawn(async move {
         loop {
@@ -114,8 +119,8 @@ pub(super) async fn start(control: &Arc<Control>) {
 
 struct Watch {
     control: Arc<Control>,
-    /// The size of the data directory, and when it may be measured again.
-    stored: Option<(u64, Instant)>,
+    /// The size of the data directory, and when it may be measured again. Without backlogs, nobody needs it.
+    stored: (u64, Instant),
     /// The report for the other nodes, and the processes that have it.
     told: Report,
     told_to: BTreeSet<u64>,
@@ -136,10 +141,10 @@ impl Watch {
             tenant.quota.set_session_share(share);
             tenant.quota.set_full_receiver(reports.iter().any(|report| report.full.contains(&*tenant.name)));
         }
-        match control.data_dir.clone().filter(|_| pool.is_some_and(|pool| pool.is_worth_measuring(queued))) {
-            Some(_) if self.stored.is_some_and(|(_, again_at)| Instant::now() < again_at) => {}
-            Some(dir) => self.stored = tokio::task::spawn_blocking(move || measure(&dir)).await.ok(),
-            None => self.stored = None,
+        if let Some(dir) = control.data_dir.clone().filter(|_| queued > NOTABLE_BYTES_MIN)
+            && self.stored.1 <= Instant::now()
+        {
+            self.stored = tokio::task::spawn_blocking(move || measure(&dir)).await.unwrap_or(self.stored);
         }
         if !report.is_like(&self.told) {
             (self.told, self.told_to) = (report, BTreeSet::new());
@@ -185,7 +190,7 @@ impl Watch {
         let Ok(Some((size, free))) = figures.await else { return self.told.disk };
         let spare = free.saturating_sub(self.control.backlogs.reserve_bytes);
         // Some file systems of networks and containers report no size.
-        (size > 0).then_some(Disk { size, spare, stored: self.stored.map(|(bytes, _)| bytes) })
+        (size > 0).then_some(Disk { size, spare, stored: self.stored.0 })
     }
 
     async fn tell(&mut self) {

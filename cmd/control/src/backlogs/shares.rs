@@ -18,8 +18,8 @@ pub(super) struct Disk {
     pub(super) size: u64,
     /// What is free above `store.disk_reserve_mib`.
     pub(super) spare: u64,
-    /// The size of the data directory. It is measured only when the backlogs are large.
-    pub(super) stored: Option<u64>,
+    /// The size of the data directory.
+    pub(super) stored: u64,
 }
 
 /// The room for backlogs in a cluster.
@@ -34,7 +34,7 @@ impl Pool {
     /// `queued` is the sum of all backlogs. Returns `None` without a disk.
     pub(super) fn of(disks: &[Disk], queued: u64) -> Option<Self> {
         // A message for many sessions counts for each of them, but is stored once.
-        let used_of = |disk: &Disk| disk.stored.map_or(queued, |stored| stored.min(queued));
+        let used_of = |disk: &Disk| disk.stored.min(queued);
         let unused = disks.iter().map(|disk| (disk.size / POOL_PARTS).saturating_sub(used_of(disk))).min()?;
         let mut spares = Vec::from_iter(disks.iter().map(|disk| disk.spare));
         bifro_core::sort::ascending(&mut spares);
@@ -45,11 +45,6 @@ impl Pool {
             used: disks.iter().map(used_of).max()?,
             free: unused.min(spare / POOL_PARTS),
         })
-    }
-
-    /// Whether `queued` is so much that the nodes should measure their data directories.
-    pub(super) const fn is_worth_measuring(&self, queued: u64) -> bool {
-        queued > self.smallest_disk / SESSION_PARTS
     }
 
     /// The share of each session of a tenant whose backlogs have `queued` bytes.
@@ -65,8 +60,9 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
+    /// Only the backlogs limit its room.
     const fn empty(size: u64) -> Disk {
-        Disk { size, spare: size, stored: None }
+        Disk { size, spare: size, stored: size }
     }
 
     fn share(disks: &[Disk], queued: u64, of_tenant: u64) -> u64 {
@@ -92,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_broadcast_to_many_absent_sessions_counts_as_it_is_stored() {
-        let disks = [Disk { stored: Some(GIB), ..empty(80 * GIB) }];
+        let disks = [Disk { stored: GIB, ..empty(80 * GIB) }];
         assert_eq!(share(&disks, 1_000 * GIB, 1_000 * GIB), 10 * GIB);
     }
 
