@@ -51,7 +51,7 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("cmd/config", "access api-types connect core events mqtt transport"),
     ("cmd/connect", "api-types core decode mqtt"),
     ("cmd/control", "access api-types broker cluster config connect core events health mqtt store swim transport"),
-    ("cmd/ctl", "access api-types config core decode events mqtt node store transport"),
+    ("cmd/ctl", "access api-types config connect core decode events mqtt node store transport"),
     ("cmd/decode", ""),
     ("cmd/events", "access api-types broker connect core decode mqtt transport"),
     ("cmd/manuals", ""),

@@ -70,7 +70,10 @@ impl DoctorArgs {
         let loaded = match Loaded::load_with(source, &environment) {
             Ok(loaded) => loaded,
             Err(errors) => {
-                return errors.0.iter().map(|error| ("configuration", Verdict::Fail(error.to_string()))).collect();
+                let failures = errors.0.iter().map(|error| ("configuration", Verdict::Fail(error.to_string())));
+                // A file of the last release often has a removed key.
+                let defaults = Loaded::load(Source::Defaults).expect("the defaults are valid");
+                return failures.chain(self.examine_cluster(&defaults, None)).collect();
             }
         };
         if let Some(Err(error)) = installed.map(|_| directory::become_owner(Path::new(&loaded.config.node.data_dir))) {
@@ -87,13 +90,16 @@ impl DoctorArgs {
         report.extend(disk::examine(config, is_running));
         report.extend(network::examine(config, shards, is_running));
         let of_node = config.admin.bind.filter(|bind| bind.port() != 0 && disk::is_in_use(config)).map(reachable);
-        if let Some(url) = self.url.clone().or(of_node) {
-            match Admin::at(url).open() {
-                Ok(endpoint) => report.extend(upgrade::examine(&endpoint, &loaded, self.url.is_some())),
-                Err(error) => report.push(("upgrade", Verdict::Fail(error.to_string()))),
-            }
-        }
+        report.extend(self.examine_cluster(&loaded, of_node));
         report
+    }
+
+    fn examine_cluster(&self, loaded: &Loaded, of_node: Option<String>) -> Report {
+        match self.url.clone().or(of_node).map(|url| Admin::at(url).open()) {
+            Some(Ok(endpoint)) => upgrade::examine(&endpoint, loaded, self.url.is_some()),
+            Some(Err(error)) => vec![("upgrade", Verdict::Fail(error.to_string()))],
+            None => Report::new(),
+        }
     }
 }
 

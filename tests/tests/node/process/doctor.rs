@@ -155,7 +155,9 @@ fn a_node_of_the_previous_release_is_asked_what_an_upgrade_would_refuse() {
         assert_eq!(worker.subscribe(&format!("$queue/{name}"), qos), qos as u8);
         worker
     });
+    std::fs::write(dir.0.join("node.toml"), "[admin]\nmetrics_need_key = false\n").expect("it is writable");
     let report = examine();
+    assert_line(&report, "FAIL  configuration", "no longer exists");
     assert_line(&report, "FAIL  connector", "set partitions = 1");
     assert_line(&report, "FAIL  worker", "\"named\" of \"default\" would get no jobs");
     assert_line(&report, "FAIL  worker", "\"broad\" of \"default\" would be denied");
