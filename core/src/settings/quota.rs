@@ -220,19 +220,15 @@ impl Quota {
         u64::MAX - self.session_share_below_max.load(Relaxed)
     }
 
-    /// Sets that.
-    pub fn set_session_share(&self, bytes: u64) {
-        self.session_share_below_max.store(u64::MAX - bytes, Relaxed);
-    }
-
     /// Whether a session or a queue of the tenant was refusing messages a moment ago, on any node.
     pub fn has_full_receiver(&self) -> bool {
         self.has_full_receiver.load(Relaxed)
     }
 
-    /// Sets that.
-    pub fn set_full_receiver(&self, has_one: bool) {
-        self.has_full_receiver.store(has_one, Relaxed);
+    /// Sets both, as the reports of all nodes give them.
+    pub fn set_room(&self, session_share: u64, has_full_receiver: bool) {
+        self.session_share_below_max.store(u64::MAX - session_share, Relaxed);
+        self.has_full_receiver.store(has_full_receiver, Relaxed);
     }
 
     /// Whether the sessions and queues hold twice their limit. Only wills can bring that about, because nothing refuses

@@ -138,8 +138,7 @@ impl Watch {
         for tenant in control.local.registry.all() {
             let held = reports.iter().filter_map(|report| report.tenants.get(&*tenant.name)).sum();
             let share = pool.map_or(u64::MAX, |pool| pool.share(held, tenant.settings.inbox_bytes_max != 0));
-            tenant.quota.set_session_share(share);
-            tenant.quota.set_full_receiver(reports.iter().any(|report| report.full.contains(&*tenant.name)));
+            tenant.quota.set_room(share, reports.iter().any(|report| report.full.contains(&*tenant.name)));
         }
         if let Some(dir) = control.data_dir.clone().filter(|_| queued > NOTABLE_BYTES_MIN)
             && self.stored.1 <= Instant::now()

@@ -1,4 +1,4 @@
-//! The step that finishes an upgrade: every node changes to the newest data format, and the previous release is refused.
+//! The last step of an upgrade: every node changes to the newest data format, and the previous release is refused.
 //!
 //! Each node raises its own format to [`FORMAT`], and with it its feature level. Then the cluster stops accepting nodes
 //! of the previous release. The step can be repeated.

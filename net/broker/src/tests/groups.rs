@@ -32,13 +32,18 @@ fn comes_back(node: &mut Node, shard: usize, id: &str) -> usize {
 
 /// Publishes so many jobs, all of which are acknowledged.
 fn publish(node: &mut Node, office: Who, jobs: u16) {
+    assert_eq!(refusals(node, office, jobs), 0);
+}
+
+/// Publishes so many jobs, and returns how many are refused.
+fn refusals(node: &mut Node, office: Who, jobs: u16) -> usize {
     for job in 1..=jobs {
         node.publish(office, TOPIC, format!("{job}").as_bytes(), Some(job));
     }
     node.settle();
     let heard = node.hear(office);
     assert_eq!(heard.len(), usize::from(jobs));
-    assert!(heard.iter().all(|line| line.ends_with("0x00 SUCCESS")), "{heard:?}");
+    heard.iter().filter(|line| !line.ends_with("0x00 SUCCESS")).count()
 }
 
 /// Takes and acknowledges what has come, and what that makes room for.
@@ -115,7 +120,7 @@ fn no_queue_overflows_while_another_member_has_room() {
 }
 
 #[test]
-fn a_large_group_drops_nothing_before_its_last_queue_is_full() {
+fn a_large_group_refuses_nothing_before_its_last_queue_is_full() {
     const MEMBERS: usize = 300;
     for filter in [FILTER, "$oshare/workers/jobs"] {
         let mut node = with_queues_of(1);
@@ -126,18 +131,15 @@ fn a_large_group_drops_nothing_before_its_last_queue_is_full() {
         }
         let office = node.client(0, "office");
         (0..MEMBERS / 20).for_each(|_| publish(&mut node, office, 20));
-        let dropped = |node: &Node| (0..2).map(|shard| node.metrics(shard).dropped_queue_full.read()).sum::<u64>();
-        assert_eq!(dropped(&node), 0, "{filter}");
-        publish(&mut node, office, 20);
-        assert_eq!(dropped(&node), 20, "{filter}");
+        assert_eq!(refusals(&mut node, office, 20), 20, "{filter}");
     }
 }
 
 #[test]
-fn a_message_is_dropped_only_when_all_queues_are_full() {
+fn a_message_is_refused_only_when_all_queues_are_full() {
     let mut node = with_queues_of(5);
     let (office, workers) = (node.client(1, "office"), workers(&mut node, 4));
-    publish(&mut node, office, 30);
+    assert_eq!(refusals(&mut node, office, 30), 10);
     assert_eq!(workers.iter().map(|&worker| node.hear(worker).len()).collect::<Vec<_>>(), [5; 4]);
 }
 

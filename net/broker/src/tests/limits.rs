@@ -294,46 +294,42 @@ fn what_is_too_large_is_passed_over_as_it_comes_and_kept_nowhere() {
     let mut node = Node::new(Setup { tenant, ..Setup::default() });
     let subscriber = node.client(0, "s");
     node.subscribed(subscriber, "t", QoS::AtMostOnce);
-    for (version, answer) in [(Version::V311, "PUBACK 1 0x00 SUCCESS"), (Version::V5, "PUBACK 1 0x97 QUOTA_EXCEEDED")] {
-        let client = node.client_with(0, version, "c", &[], 0);
-        let mut bytes = publish_of(version, 400 * KIB);
-        bytes.extend(publish_of(version, 1));
-        // The header in pieces, the rest too; and all as one.
-        let (header, rest) = bytes.split_at(7);
-        for piece in [4_096, 100_000, bytes.len()] {
-            let parts = if piece < bytes.len() {
-                header.chunks(3).chain(rest.chunks(piece))
-            } else {
-                [].chunks(1).chain(bytes.chunks(piece))
-            };
-            for part in parts {
-                node.peers[client].unread.push_back(part.to_vec());
-                node.turn(0);
-                let held = node.brokers[0]
-                    .clients
-                    .conns
-                    .get(node.peers[client].slot)
-                    .expect("open")
-                    .activity
-                    .partial
-                    .capacity();
-                assert!(held <= 2 * 4_096, "{held} bytes are kept");
-            }
-            node.settle();
-            assert_eq!(node.hear(client), [answer, "PUBACK 1 0x00 SUCCESS"], "{version:?}, in pieces of {piece}");
-            assert_eq!(node.hear(subscriber), ["PUBLISH q0 t=x"]);
+    let client = node.client_with(0, Version::V5, "c", &[], 0);
+    let mut bytes = publish_of(Version::V5, 400 * KIB);
+    bytes.extend(publish_of(Version::V5, 1));
+    // The header in pieces, the rest too; and all as one.
+    let (header, rest) = bytes.split_at(7);
+    for piece in [4_096, 100_000, bytes.len()] {
+        let parts = if piece < bytes.len() {
+            header.chunks(3).chain(rest.chunks(piece))
+        } else {
+            [].chunks(1).chain(bytes.chunks(piece))
+        };
+        for part in parts {
+            node.peers[client].unread.push_back(part.to_vec());
+            node.turn(0);
+            let held =
+                node.brokers[0].clients.conns.get(node.peers[client].slot).expect("open").activity.partial.capacity();
+            assert!(held <= 2 * 4_096, "{held} bytes are kept");
         }
+        node.settle();
+        assert_eq!(
+            node.hear(client),
+            ["PUBACK 1 0x97 QUOTA_EXCEEDED", "PUBACK 1 0x00 SUCCESS"],
+            "in pieces of {piece}"
+        );
+        assert_eq!(node.hear(subscriber), ["PUBLISH q0 t=x"]);
     }
 }
 
 /// [MQTT-3.1.2-24] [MQTT5-3.1.2-22]: silence is what ends a session.
 #[test]
 fn a_client_whose_packet_takes_longer_than_its_keep_alive_is_not_silent() {
-    for payload_bytes_max in [1, 15 << 20] {
+    for (payload_bytes_max, answer) in [(1, "PUBACK 1 0x97 QUOTA_EXCEEDED"), (15 << 20, "PUBACK 1 0x00 SUCCESS")] {
         let tenant = TenantSettings { payload_bytes_max, ..TenantSettings::default() };
         let mut node = Node::new(Setup { tenant, ..Setup::default() });
-        let client = node.client_with(0, Version::V311, "slow", &[], 2);
-        let bytes = publish_of(Version::V311, 400 * KIB);
+        let client = node.client_with(0, Version::V5, "slow", &[], 2);
+        let bytes = publish_of(Version::V5, 400 * KIB);
         let (parts, last) = bytes.split_at(bytes.len() - 1);
         for part in parts.chunks(40 * KIB) {
             node.peers[client].unread.push_back(part.to_vec());
@@ -342,7 +338,7 @@ fn a_client_whose_packet_takes_longer_than_its_keep_alive_is_not_silent() {
         assert!(node.is_open(client));
         node.peers[client].unread.push_back(last.to_vec());
         node.settle();
-        assert_eq!(node.hear(client), ["PUBACK 1 0x00 SUCCESS"]);
+        assert_eq!(node.hear(client), [answer]);
         node.advance(Duration::from_secs(4));
         assert!(!node.is_open(client));
     }

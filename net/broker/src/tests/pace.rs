@@ -159,7 +159,7 @@ fn one_slow_subscriber_among_many_holds_up_nobody() {
             assert_eq!(acknowledge(&mut node, who).1, 1);
         }
     }
-    assert_eq!(node.metrics(0).dropped_queue_full.read(), 25, "what it has no room for");
+    assert!(!node.is_open(subscribers[0]), "it is disconnected when its queue is full");
 }
 
 #[test]

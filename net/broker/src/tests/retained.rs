@@ -137,7 +137,7 @@ fn a_value_does_not_step_back_behind_a_later_page() {
 }
 
 #[test]
-fn too_many_live_messages_go_ahead_and_the_retained_message_of_their_topic_is_left_out() {
+fn too_many_live_messages_go_ahead_and_hide_no_retained_message() {
     let large = [b'x'; 64 << 10];
     let count = HELD_BEHIND_RETAINED_BYTES_MAX / large.len();
     for is_persistent in [false, true] {
@@ -145,7 +145,7 @@ fn too_many_live_messages_go_ahead_and_the_retained_message_of_their_topic_is_le
             node.publish(device, "many/z", b"new", None);
             (0..count).for_each(|_| node.publish(device, "many/live", &large, None));
         });
-        assert_eq!((on_z(&heard), heard.len()), (vec!["new"], 9_001 + count), "{is_persistent}");
+        assert_eq!((on_z(&heard), heard.len()), (vec!["new", "0"], 9_002 + count), "{is_persistent}");
     }
 }
 

@@ -1,7 +1,8 @@
 //! The messages that a closing connection leaves to its session.
 //!
 //! Retained messages that it has not sent join the end of the queue, where they must not follow a newer retained
-//! message of their topic. If the newer messages are not all in memory, the retained ones stay [owed](super::owed) instead.
+//! message of their topic. If the newer messages are not all in memory, the retained ones stay
+//! [owed](super::owed) instead.
 
 use super::accounts::Accounts;
 use super::session::Inbox;

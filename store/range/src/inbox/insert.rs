@@ -284,6 +284,9 @@ impl Inbox {
                 return self.overflow(settings, limit, (message, qos), accounts, effects);
             }
         } else {
+            if self.queue.len() == 0 {
+                self.stop_refusing();
+            }
             self.write_unwritten(accounts, effects);
         }
         self.enqueue(now, Resident { message: inbox_message, shared }, stored, accounts);

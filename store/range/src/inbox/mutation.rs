@@ -1,5 +1,5 @@
-//! Mistakes that can be planted in inboxes, queues and schedules, to show that the simulator finds them. Without the feature
-//! `mutations` none is planted, and the compiler removes the branches.
+//! Mistakes that can be planted in inboxes, queues and schedules, to show that the simulator finds them. Without the
+//! feature `mutations` none is planted, and the compiler removes the branches.
 
 /// One mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

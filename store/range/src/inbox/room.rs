@@ -186,7 +186,7 @@ impl Inbox {
         }
     }
 
-    fn stop_refusing(&mut self) {
+    pub(super) fn stop_refusing(&mut self) {
         if let Some(activity) = self.activity.get_mut() {
             activity.is_refusing = false;
         }

@@ -104,7 +104,7 @@ fn a_tenant_nobody_was_told_of_is_refused_and_nothing_hangs() {
 
 /// The metrics count each dropped message once.
 #[test]
-fn messages_dropped_by_full_inboxes_are_counted() {
+fn messages_that_full_inboxes_refuse_are_counted() {
     let settings = TenantSettings { inbox_messages_max: 1, ..TenantSettings::default() };
     let mut one = One { sim: Sim::with(1, 1, settings, &QuotaLimits::default()), client: client("c") };
     let here = conn(ShardId(0), 1);
@@ -116,7 +116,7 @@ fn messages_dropped_by_full_inboxes_are_counted() {
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
     one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a", QOS1, false));
     let places: Arc<[_]> = Arc::from([(inbox.1, 0)]);
-    for payload in ["kept", "dropped", "dropped"] {
+    for payload in ["kept", "refused", "refused"] {
         let published = message("a", payload, QoS::AtLeastOnce);
         let req = one.sim.req();
         one.sim.call(ShardId(0), |s, now, tenant| {
@@ -124,6 +124,6 @@ fn messages_dropped_by_full_inboxes_are_counted() {
         });
     }
     let metrics = &one.sim.metrics[0];
-    assert_eq!((metrics.dropped_queue_full.read(), metrics.inbox_messages.read(), metrics.inboxes.read()), (2, 1, 1));
+    assert_eq!((metrics.inbox_refused.read(), metrics.inbox_messages.read(), metrics.inboxes.read()), (2, 1, 1));
     assert!(metrics.inbox_bytes.read() > 0);
 }

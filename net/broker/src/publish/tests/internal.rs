@@ -121,13 +121,14 @@ fn a_handed_back_message_without_an_answer_is_offered_again_and_with_qos_2_after
 }
 
 #[test]
-fn a_handed_back_message_is_dropped_when_its_group_has_refused_it_for_long() {
+fn a_stored_message_that_is_handed_back_waits_however_long_its_group_refuses_it() {
     let mut bench = Bench::new(group(&[INBOX]));
     bench.hand_back(AtLeastOnce);
     assert_eq!(bench.complete(2, Err(PortError::QuotaExceeded)), NOTHING);
     assert_eq!(bench.wait(HOUR), ["#3 offer if Away"]);
-    assert_eq!(bench.complete(3, Err(PortError::QuotaExceeded)), ["report PubDistError", "#4 delete internal"]);
-    assert!(bench.router.is_idle() && bench.router.metrics.dropped_handed_back.read() == 1);
+    assert_eq!(bench.complete(3, Err(PortError::QuotaExceeded)), NOTHING);
+    assert_eq!(bench.wait(HOUR), ["#4 offer if Away"]);
+    assert_eq!(bench.router.metrics.dropped_handed_back.read(), 0);
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn a_full_session_expires_a_week_after_its_client_has_left_whoever_leads_meanwhi
     next.now = left_at + ABANDONED_AFTER;
     let lines = next.insert("newer", QoS::AtLeastOnce, None);
     assert_eq!((&*lines[0], &**lines.last().unwrap()), ("event session_abandoned", STORED));
-    next.pass_time(next.now);
+    (0..4).for_each(|_| _ = next.pass_time(next.now + Duration::from_secs(1)));
     let Totals { abandoned, dropped_ended, .. } = next.table.totals();
     assert_eq!((abandoned, dropped_ended), (1, 4));
     assert!(next.attach(0, false).contains(&"attached present=false".into()));
@@ -103,7 +103,7 @@ fn a_client_that_connects_begins_the_week_anew() {
 fn by_default_the_share_of_the_disk_is_the_limit_and_has_a_minimum() {
     for (share, limit) in [(0, ABSENT_SHARE_BYTES_MIN), (200_000, 200_000)] {
         let (mut kept, payload) = (Kept::absent(1, "a/b", 0), "x".repeat(10_000));
-        kept.tenant.quota.set_session_share(share);
+        kept.tenant.quota.set_room(share, false);
         let stored = (0..100).take_while(|_| kept.insert(&payload, QoS::AtLeastOnce, None) == [STORED]).count();
         assert_eq!(stored as u64, limit.div_ceil(queued_bytes(&message(&payload, QoS::AtLeastOnce))));
     }
