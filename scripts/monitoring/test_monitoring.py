@@ -6,6 +6,7 @@ scripts/package/check.sh runs this, with both programs on PATH.
 import json
 import re
 import socket
+import ssl
 import subprocess
 import tempfile
 import time
@@ -15,17 +16,19 @@ import urllib.parse
 import urllib.request
 from pathlib import Path
 
+import paho.mqtt.client as paho
 import yaml
 
 HERE = Path(__file__).parent
 VARIABLES = {"$job": "bifro-uring", "$node": ".*", "$__rate_interval": "1m"}
-# Some metrics exist only with a cluster, a certificate, a quota or a queue.
+# Some metrics exist only with a cluster, a certificate, a quota, a queue or a session that fills up.
 NODE = """
 node.cores = 1
 store.ranges = 1
 log.level = "error"
 admin.bind = "{admin}"
 cluster.bind = "127.0.0.1:0"
+tenant_defaults.inbox_messages_max = 4
 tenant_defaults.quota.total_connections = 10
 [[queue]]
 name = "jobs"
@@ -81,9 +84,23 @@ class Queries(unittest.TestCase):
         )
         cls.wait_for("bifro_certificate_expires_in_seconds")
         cls.start(f"bifroctl sub --insecure -H {mqtt} -t test")
+        cls.leave_filling_session(mqtt)
         # A rate needs two samples.
         cls.wait_for("sum_over_time(bifro_sessions[1m]) >= 2")
         cls.wait_for("count_over_time(bifro_queue_messages[1m]) >= 2")
+
+    @classmethod
+    def leave_filling_session(cls, mqtt):
+        host, port = mqtt.split(":")
+        client = paho.Client(paho.CallbackAPIVersion.VERSION2, "away", clean_session=False)
+        client.tls_set(cert_reqs=ssl.CERT_NONE)
+        client.on_connect = lambda *_: client.subscribe("mail", qos=1)
+        client.on_subscribe = lambda *_: client.disconnect()
+        client.connect(host, int(port))
+        client.loop_forever()
+        for _ in range(3):
+            subprocess.run(f"bifroctl pub --insecure -H {mqtt} -t mail -m hello -q 1".split(), check=True)
+        cls.wait_for("bifro_session_fill_ratio")
 
     @classmethod
     def start(cls, command):
@@ -115,8 +132,8 @@ class Queries(unittest.TestCase):
         self.assertTrue(queries)
         self.assertEqual([query for query in queries if not self.query(query)], [])
 
-    def test_every_alert_has_data_and_none_fires(self):
+    def test_every_alert_has_data_and_no_false_one_fires(self):
         for name, expression in alerts().items():
             # With `bool` a comparison keeps its series, so an empty result means a wrong metric or label.
-            self.assertTrue(self.query(re.sub(r" (<|>|==) ", r" \1 bool ", expression)), name)
-        self.assertEqual(self.query('ALERTS{alertstate="firing"}'), [])
+            self.assertTrue(self.query(re.sub(r" (<|>|>=|==) ", r" \1 bool ", expression)), name)
+        self.assertEqual(self.query('ALERTS{alertstate="firing",alertname!="BifroSessionFilling"}'), [])
