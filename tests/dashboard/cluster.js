@@ -101,8 +101,8 @@ export class Cluster {
   async ready() {
     for (const node of this.nodes) {
       await until(`${node.url} to be ready`, async () => (await fetch(`${node.url}/readyz`)).ok);
-      // As the page shows it.
-      node.id = (await (await fetch(`${node.url}/api/v1/nodes`)).json()).local.slice(0, "n123456".length);
+      // As the page shows it. The first call learns it, before any key exists.
+      node.id ||= (await (await fetch(`${node.url}/api/v1/nodes`)).json()).local.slice(0, "n123456".length);
     }
     const isWell = ({ health, kind, voters }) => health === "well" && (kind !== "inbox" || voters.length === 3);
     await until("three replicas of each range", async () => (await this.call("GET", "/ranges")).ranges.every(isWell));
