@@ -325,7 +325,9 @@ fn what_is_too_large_is_passed_over_as_it_comes_and_kept_nowhere() {
 /// [MQTT-3.1.2-24] [MQTT5-3.1.2-22]: silence is what ends a session.
 #[test]
 fn a_client_whose_packet_takes_longer_than_its_keep_alive_is_not_silent() {
-    for (payload_bytes_max, answer) in [(1, "PUBACK 1 0x97 QUOTA_EXCEEDED"), (15 << 20, "PUBACK 1 0x00 SUCCESS")] {
+    for (payload_bytes_max, answer) in
+        [(1, "PUBACK 1 0x97 QUOTA_EXCEEDED"), (15 << 20, "PUBACK 1 0x10 NO_MATCHING_SUBSCRIBERS")]
+    {
         let tenant = TenantSettings { payload_bytes_max, ..TenantSettings::default() };
         let mut node = Node::new(Setup { tenant, ..Setup::default() });
         let client = node.client_with(0, Version::V5, "slow", &[], 2);
