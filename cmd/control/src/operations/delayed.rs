@@ -53,10 +53,11 @@ pub async fn list_delayed(
 }
 
 pub async fn cancel_matching(control: Arc<Control>, who: Principal, query: CancelQuery) -> Answer<Deleted> {
+    let tenant = who.tenant(query.tenant)?;
     if query.filter.is_none() && query.user.is_none() {
         return Err(Problem::invalid("filter", "give a filter, a user, or both"));
     }
-    let (tenant, filter, dry_run) = (who.tenant(query.tenant)?, checked(query.filter)?, query.dry_run.unwrap_or(true));
+    let (filter, dry_run) = (checked(query.filter)?, query.dry_run.unwrap_or(true));
     let publishers = query.user.map(Publishers::User);
     let first = Step { tenant, filter, publishers, limit: READ_AT_ONCE, cancels: !dry_run, ..Step::default() };
     // A dry run's cursor would make the cancellation skip what was counted.
