@@ -57,7 +57,7 @@ pub enum Mutation {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations that the simulator can find. It has no files.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 22] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
         Self::AttestWithoutCoalition,
