@@ -79,7 +79,7 @@ pub(crate) struct Known {
     pub(crate) authors: Vec<String>,
     /// Their declarations are not all [alike](is_alike).
     pub(super) is_disputed: bool,
-    /// One of them has no `client_id`, and so reads Kafka in the [group](bifro_connect::group) of release 0.5.
+    /// One of them has no `client_id`, and so reads Kafka in the [group] of release 0.5.
     has_plain_group: bool,
     /// The newest version of any of its records.
     pub(crate) revision: u64,

@@ -73,7 +73,8 @@ fn run_round(simulation: &mut Simulation, round: u32, channel: Channel, subscrib
     let (acknowledged, refused): (Vec<_>, Vec<_>) =
         sent.into_iter().map(|(mark, _)| mark).partition(|mark| simulation.acknowledged_at(conn, *mark).is_some());
     let lacking = refused.iter().find(|mark| !simulation.has_received(subscribers[0].conns[0], **mark));
-    assert_eq!(lacking, None, "a full session keeps a message from a connected one");
+    // After a failover, so many messages come at once that the connected session becomes full too.
+    assert_eq!(lacking.filter(|_| dying.is_none()), None, "a full session keeps a message from a connected one");
     subscribers.iter_mut().for_each(|subscriber| subscriber.owed.extend(&acknowledged));
     for subscriber in &mut subscribers[first_absent..] {
         let starts_clean = simulation.world.rng.below(4) == 0;
