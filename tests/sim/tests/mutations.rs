@@ -73,7 +73,7 @@ fn known_seed(name: &str) -> u64 {
         "DropDeclinedOffers" | "NumberInternalsAnew" => 7,
         "TrustStoppedClock" | "DeliverRepetitions" => 8,
         "PageOutUnapplied" => 11,
-        "AcknowledgeAtDeadline" => 14,
+        "AcknowledgeAtDeadline" => 90,
         "ConfirmLostInsertions" => 26,
         "OvertakeRetries" => 29,
         "ConfirmWithoutCoalition" => 69,
