@@ -14,6 +14,7 @@ use bifro_broker::AdminCommand;
 use bifro_core::admin::{self, StoreCommand};
 use bifro_core::roles::Roles;
 use bifro_core::settings::Resource;
+use bifro_core::tenant::TenantCtx;
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_store::wal::{disk_bytes, free_bytes};
 use serde::{Deserialize, Serialize};
@@ -130,12 +131,13 @@ impl Watch {
     async fn look(&mut self) {
         let control = self.control.clone();
         self.list_filling().await;
-        let report = self.report().await;
+        let tenants = control.local.registry.all();
+        let report = self.report(&tenants).await;
         let mut reports = others_reports(&control);
         reports.push(report.clone());
         let queued = reports.iter().map(|report| report.queued).sum();
         let pool = Pool::of(&Vec::from_iter(reports.iter().filter_map(|report| report.disk)), queued);
-        for tenant in control.local.registry.all() {
+        for tenant in &tenants {
             let held = reports.iter().filter_map(|report| report.tenants.get(&*tenant.name)).sum();
             let share = pool.map_or(u64::MAX, |pool| pool.share(held, tenant.settings.inbox_bytes_max != 0));
             tenant.quota.set_room(share, reports.iter().any(|report| report.full.contains(&*tenant.name)));
@@ -165,10 +167,10 @@ impl Watch {
         }
     }
 
-    async fn report(&self) -> Report {
+    async fn report(&self, tenants: &[Arc<TenantCtx>]) -> Report {
         let control = &self.control;
         let mut report = Report { disk: self.disk().await, ..Report::default() };
-        for tenant in control.local.registry.all() {
+        for tenant in tenants {
             let queued = tenant.quota.used(Resource::TotalPersistentSessionSpaceBytes);
             report.queued += queued;
             report.tenants.extend((queued > NOTABLE_BYTES_MIN).then(|| (tenant.name.to_string(), queued)));

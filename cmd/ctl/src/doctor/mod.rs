@@ -86,10 +86,11 @@ impl DoctorArgs {
         let (config, shards) = (&loaded.config, node::shard_count(&loaded));
         let mut report = vec![("configuration", files)];
         report.extend(machine::examine(config, shards));
-        let is_running = (self.config.is_none() || self.url.is_some()) && disk::is_in_use(config);
+        let is_in_use = disk::is_in_use(config);
+        let is_running = is_in_use && (self.config.is_none() || self.url.is_some());
         report.extend(disk::examine(config, is_running));
         report.extend(network::examine(config, shards, is_running));
-        let of_node = config.admin.bind.filter(|bind| bind.port() != 0 && disk::is_in_use(config)).map(reachable);
+        let of_node = config.admin.bind.filter(|bind| bind.port() != 0 && is_in_use).map(reachable);
         report.extend(self.examine_cluster(&loaded, of_node));
         report
     }
