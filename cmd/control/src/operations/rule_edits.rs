@@ -1,6 +1,7 @@
 //! Adds rules to a list, or removes some, on the [writer](at_writer) of the tenant. So no edit undoes another.
 
 use super::Answer;
+use super::delayed_publishers::after_new_rules;
 use super::rules::key_of;
 use crate::Control;
 use crate::accounts::{Writing, at_writer};
@@ -33,7 +34,9 @@ async fn edit(control: &Arc<Control>, who: Principal, rules: NewRules, edit: Edi
     if rules.rules.is_empty() {
         return Err(Problem::invalid("rules", "give at least one rule"));
     }
-    at_writer(control, &tenant.clone(), EditRules { who, tenant, rules, edit }).await
+    let mut changed = at_writer(control, &tenant, EditRules { who, tenant: tenant.clone(), rules, edit }).await?;
+    changed.warnings.extend(after_new_rules(control, &tenant).await);
+    Ok(changed)
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

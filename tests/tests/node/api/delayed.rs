@@ -130,6 +130,7 @@ fn rules_apply_to_the_topic_and_a_right_that_has_ended_ends_the_messages() {
     api.ok("DELETE /user", &json!({ "tenant": "acme", "user": "removed" }));
     let rules = json!({ "tenant": "acme", "scope": "user", "name": "denied", "rules": ["deny all lamp"] });
     assert!(api.ok("PUT /rules", &rules)["warnings"].to_string().contains("deny now: 1;"));
+    assert!(api.ok("POST /rules/add", &rules)["warnings"].to_string().contains("deny now: 1;"));
     assert_eq!(text(&reader.recv_publish()), "lamp=kept");
     reader.expect_silence();
     assert_eq!(broker.metric("bifro_dropped_delayed_total"), 1.0, "the other one was cancelled");
