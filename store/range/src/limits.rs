@@ -180,9 +180,15 @@ pub const CACHE_SMALL_SET_BYTES: usize = 4 << 10;
 /// smaller. Longer input is rejected unread.
 pub const RECORD_BYTES_MAX: usize = 512 << 20;
 
-/// How long the tombstone of a cleared retained message is kept. A node that was away for longer may bring the message
-/// back.
+/// How long the tombstone of a cleared retained message is kept.
 pub const RETAINED_CLEARED_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// A table that is in step with another node surely has that node's messages of this age. Younger ones may be on their
+/// way, or be dated by a clock that is behind.
+pub const RETAINED_IN_STEP_MARGIN: Duration = Duration::from_secs(45);
+
+/// Nodes for which a table remembers when it was in step with them. Beyond this, it forgets the longest absent one.
+pub const RETAINED_IN_STEP_NODES_MAX: usize = 256;
 
 /// Tombstones per range. Beyond this, the oldest is dropped. Otherwise a client could fill the memory by clearing
 /// topics that never had a message.

@@ -1,8 +1,9 @@
 //! Repairs a damaged data directory, before the storage opens. Every kind of damage takes this one path.
 //!
 //! 1. The base gives up what it cannot read (`kv/mend.rs`). A damaged log is moved aside.
-//! 2. A range is *harmed* if the log was damaged, or no longer continues the range's checkpoint. A harmed range gets a
-//!    new log, with the readable entries that follow its checkpoint.
+//! 2. A range is *harmed* if the log was damaged, or no longer continues the range's checkpoint. So is a copy of
+//!    retained messages that may lack records. A harmed range gets a new log, with the readable entries that follow its
+//!    checkpoint.
 //! 3. If other nodes may rely on what a harmed replica had confirmed, the replica starts from
 //!    [`HardState::after_loss`], and Raft refills it. Otherwise it continues with what is left. Retained messages
 //!    always do, because nodes compare them whenever they connect.
@@ -18,6 +19,9 @@ use crate::kv::{FjallBase, KvBase, Mending, SpaceId, SpaceState};
 use crate::wal::{GroupId, Record, RecoveredGroup, Remains, WITNESS, Wal, WalBatch, WalConfig, WalEntry};
 use bifro_core::ids::{RangeId, RangeKind};
 use bifro_raft::{Entry, EntryKind, HardState, LogId, SnapshotMeta, Term};
+use bifro_range::changes::Changes;
+use bifro_range::retain::HORIZON_KEY;
+use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -69,6 +73,9 @@ impl NodeDir {
         let discarded = Vec::from_iter(repair.discarded.iter().map(|range| SpaceId(range.0)));
         let mending = Mending { data: &self.data, aside: &aside, report: &mut report };
         let (base, doubtful) = mending.run(config.kv.clone(), &discarded)?;
+        let doubtful_copies = Vec::from_iter(
+            doubtful.iter().map(|space| RangeId(space.0)).filter(|it| repair.has_peers && it.is_local()),
+        );
         for space in doubtful.into_iter().filter(|space| repair.is_shared(RangeId(space.0))) {
             base.drop_space(space)?;
         }
@@ -83,7 +90,7 @@ impl NodeDir {
         let harmed = if aside.has("wal") {
             repair.ranges.clone()
         } else {
-            [detached(&groups, &base)?, repair.discarded.clone()].concat()
+            [detached(&groups, &base)?, repair.discarded.clone(), doubtful_copies].concat()
         };
         let batches = self.restart(repair, &harmed, &base, remains, &mut report)?;
         wal.write_now(batches).map_err(|error| failed(io::Error::other(error)))?;
@@ -122,7 +129,7 @@ impl NodeDir {
             if range.is_local() {
                 // Old bundles may stay in the log. Behind an entry of the new term, the next repair ignores them.
                 let id = LogId { term: fenced.term, index: end.last.index.next() };
-                entries.push(to_wal(&Entry { id, kind: EntryKind::Noop }));
+                entries.push(to_wal(&Entry { id, kind: EntryKind::Data(without_horizon()) }));
             }
             let is_shared = repair.is_shared(range) || end.membership.members().iter().any(|node| *node != self.node());
             let state = if is_shared { fenced } else { HardState { removed: LogId::ZERO, ..fenced } };
@@ -177,6 +184,13 @@ pub(super) fn detached(groups: &[RecoveredGroup], base: &FjallBase) -> Result<Ve
     }
     ranges.extend(checkpoints.into_iter().filter(|(_, applied)| *applied > 0).map(|(space, _)| RangeId(space)));
     Ok(ranges)
+}
+
+/// The change that deletes a retain range's horizon. With it, the range would take lost messages for deleted ones.
+fn without_horizon() -> Bytes {
+    let mut changes = Changes::new();
+    changes.delete(HORIZON_KEY);
+    changes.take().into()
 }
 
 /// The entries that continue a checkpoint, and the last entry and membership after them.

@@ -8,6 +8,7 @@ mod conversion;
 mod dates;
 mod digests;
 mod find;
+mod horizon;
 mod levels;
 mod records;
 #[cfg(test)]
@@ -20,6 +21,7 @@ mod versions_tests;
 
 pub use digests::{BUCKETS, Bookmark, Digests, bucket_of};
 pub use find::{Find, FindLimits, Reached};
+pub use horizon::HORIZON_KEY;
 pub use records::loaded_keys;
 pub use versions::{Replica, Version};
 
@@ -170,6 +172,7 @@ pub struct RetainTable {
     cleared_bytes: u64,
     /// The table's part of the memory budget for them, if there is a budget.
     cleared_budget_bytes: Option<u64>,
+    horizon: horizon::Horizon,
     digests: Digests,
     cache: Cache,
     conversion: Conversion,

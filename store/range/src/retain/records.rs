@@ -5,6 +5,7 @@
 //! | [reference](crate::changes) | the blob of a message |
 //! | tenant, topic | the whole message with its publisher and version; or its *head* |
 //! | [`BODY`], tenant, topic | the whole message, if the other key has its head |
+//! | [`HORIZON_KEY`](super::HORIZON_KEY) | the [horizon](super::horizon) |
 //!
 //! A head is a message without properties and payload, followed by their size. A start reads no body, so its time does
 //! not depend on large payloads. Only data format 2 has heads: see [`super::conversion`].
@@ -33,10 +34,10 @@ const KEY_TOPIC_BYTES_MAX: usize = 4_096;
 /// Room for the lengths and numbers in a key or a record.
 const FIELD_BYTES: usize = 48;
 
-/// The first byte of a body's key. All other keys begin with a lower one.
+/// The first byte of a body's key. The keys that a start reads begin with a lower one.
 const BODY: u8 = 2;
 
-const _: () = assert!(crate::record::FORMAT < BODY);
+const _: () = assert!(crate::record::FORMAT < BODY && BODY < super::HORIZON_KEY[0]);
 
 /// The keys that a start reads.
 pub fn loaded_keys() -> Span {
@@ -188,6 +189,7 @@ impl RetainTable {
         let RetainedMessage { message, mut publisher } = retained;
         let (topic, deadline) = (message.topic(), message.expiry_at().map(round_up));
         self.digests.toggle(&publisher, topic, version);
+        self.horizon.note_message(version);
         let old = self.tenant_mut(tenant).topics.remove_entry(topic);
         if let Some((replaced, old)) = &old {
             self.cache.sums.remove(replaced, old);

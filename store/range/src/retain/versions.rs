@@ -2,7 +2,8 @@
 //!
 //! A version is the publishing node's time, raised above any version it has seen for the topic, and its id, which
 //! breaks ties. A cleared or expired message leaves a tombstone for [`RETAINED_CLEARED_FOR`], so that a node which
-//! missed the change cannot bring back that message or an older one.
+//! missed the change cannot bring back that message or an older one. After that, the [`horizon`](super::horizon)
+//! prevents it.
 //!
 //! Two tables converge by comparing versions ([`RetainTable::walk`], [`RetainTable::is_older`]) and exchanging
 //! newer entries ([`RetainTable::replica`], [`RetainTable::merge`]). Merges may be reordered and repeated.
@@ -228,6 +229,7 @@ impl RetainTable {
         if let Some(changes) = &mut self.changes {
             changes.delete(&records::key_of(&cleared.retained));
         }
+        self.raise_horizon(cleared.version);
     }
 
     /// Deletes up to `most` expired tombstones.

@@ -55,6 +55,9 @@ impl Node {
                 Change::Delete { key } => drop(records.remove(key)),
             }
         }
+        if let Some(record) = records.remove(HORIZON_KEY) {
+            node.table.load_horizon(&record).expect("written by the table");
+        }
         for record in records.values() {
             node.table.load(record, |_| node.tenant.clone()).expect("written by the table");
         }
@@ -170,6 +173,55 @@ fn a_message_that_has_expired_does_not_give_way_to_the_one_before_it_also_after_
     }
     one.send(at(12_000), "a", &mut away);
     assert_eq!((away.table.messages(), away.table.cleared.len()), (0, 1));
+}
+
+#[test]
+fn without_its_tombstone_a_message_counts_as_deleted_only_if_the_table_must_have_had_it() {
+    let (away, third, stranger) = (NodeId(2), NodeId(3), NodeId(4));
+    let version = |millis, node| Version { at: at(millis).as_micros(), node };
+    let mut one = Node::new(1);
+    one.set(at(0), "a", "x");
+    one.set(at(0), "kept", "x");
+    one.table.note_in_step(at(100_000), &[away, third]);
+    one.table.note_in_step(at(200_000), &[away]);
+    one.set(at(300_000), "a", "");
+    let was_deleted = |one: &Node, by, topic: &str, version| one.table.was_deleted(by, TenantIdx(0), topic, version);
+    assert!(!was_deleted(&one, away, "b", version(0, away)), "no tombstone was dropped");
+    one.table.handle_timeout(at(300_000) + RETAINED_CLEARED_FOR + RETAINED_EXPIRY_GRAIN, &mut vec![]);
+    let one = one.restarted();
+    for node in [NodeId(1), away, third] {
+        assert!(was_deleted(&one, away, "a", version(0, node)));
+    }
+    assert!(!was_deleted(&one, away, "kept", version(0, NodeId(1))));
+    assert!(!was_deleted(&one, away, "b", version(250_000, away)), "it was published during the absence");
+    assert!(!was_deleted(&one, away, "b", version(199_000, away)), "it may have been on its way");
+    assert!(!was_deleted(&one, away, "b", version(120_000, third)), "the third node was away by then");
+    assert!(!was_deleted(&one, away, "b", version(0, stranger)));
+    assert!(!was_deleted(&one, stranger, "a", version(0, NodeId(1))));
+}
+
+#[test]
+fn a_stop_of_all_nodes_for_weeks_makes_no_missed_message_count_as_deleted() {
+    let (mut one, other) = (Node::new(1), NodeId(2));
+    one.set(at(0), "kept", "x");
+    one.table.note_in_step(at(100_000), &[other]);
+    one.set(at(100_000), "a", "");
+    let mut one = one.restarted();
+    one.table.handle_timeout(at(0) + 3 * RETAINED_CLEARED_FOR, &mut vec![]);
+    assert_eq!(one.table.cleared.len(), 0);
+    assert!(!one.table.was_deleted(other, TenantIdx(0), "b", Version { at: at(100_000).as_micros(), node: other }));
+}
+
+#[test]
+fn an_idle_table_stops_writing_with_whom_it_is_in_step() {
+    let mut node = Node::new(1);
+    node.set(at(0), "a", "x");
+    let writes = [10_000, 50_000, 60_000].map(|millis| {
+        node.table.changes().map_or_default(Changes::take);
+        node.table.note_in_step(at(millis), &[NodeId(2)]);
+        node.table.changes().is_some_and(|changes| !changes.is_empty())
+    });
+    assert_eq!(writes, [true, true, false]);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //!       │ ◄──────────────────────── Differing buckets ──┤
 //!       ├── Offer: the versions in those buckets ─────► │
 //!       │ ◄─────────────── Want: those that are newer ──┤
+//!       │ ◄───────── Deleted: those that were deleted ──┤
 //!       ├── Retain ───────────────────────────────────► │
 //!       ├── RetainedSynced ───────────────────────────► │
 //! ```
@@ -152,6 +153,7 @@ impl RetainService {
         } else if comparison.wanted.is_empty() {
             cx.send_remote(via, None, &Remote::RetainedSynced);
             self.compared.insert(node);
+            self.freshness.note_offered(&cx.links, now, node);
             return;
         }
         cx.send_remote(via, None, &Remote::StepSent);

@@ -6,8 +6,9 @@
 //! it has ended by the clock, while the links still seem to be up.
 //!
 //! A shard is *behind* after its start, and once it is caught up with no majority of the retain nodes, itself included.
-//! Then searches wait for all live retain nodes. Otherwise it is the other node that was away. That one rarely brings
-//! news, so searches wait for it only briefly.
+//! Then searches wait for all live retain nodes, and for their answers to its own offers, which may name
+//! [deleted messages](super::horizon). Otherwise it is the other node that was away. That one rarely brings news, so
+//! searches wait for it only briefly.
 
 use super::Progress;
 use super::retain_nodes;
@@ -25,6 +26,8 @@ use std::collections::BTreeSet;
 pub(super) struct Freshness {
     /// Peers whose comparison has finished, each with the shard here where that link arrives.
     finished: BTreeSet<(Peer, ShardId)>,
+    /// Nodes that have answered all offers of this shard, while that link is up.
+    offered: BTreeSet<NodeIdx>,
     /// Nodes without a valid lease.
     unsynced: Vec<NodeIdx>,
     /// Live retain nodes that this shard has not caught up with, and when it gives up on each.
@@ -75,11 +78,24 @@ impl Freshness {
         self.review(links, now);
     }
 
+    /// A comparison of this shard with a node has finished.
+    pub(super) fn note_offered(&mut self, links: &Links, now: Instant, node: NodeIdx) {
+        if self.offered.insert(node) {
+            self.review(links, now);
+        }
+    }
+
+    /// The link to a node has ended.
+    pub(super) fn forget_offered(&mut self, node: NodeIdx) {
+        self.offered.remove(&node);
+    }
+
     /// Computes [`Self::fresh_at`] again.
     pub(super) fn review(&mut self, links: &Links, now: Instant) {
         let nodes = links.nodes();
         let until = |node| self.awaited.get(&node).copied().unwrap_or(now + RETAIN_NODE_SILENCE_MAX);
-        let lacking = retain_nodes(nodes).filter(|node| !self.has_caught_up(links, node));
+        let is_unanswered = |node: &Node| self.is_behind && !self.offered.contains(&node.idx);
+        let lacking = retain_nodes(nodes).filter(|node| !self.has_caught_up(links, node) || is_unanswered(node));
         self.awaited = lacking.map(|node| (node.idx, until(node.idx))).collect();
 
         let live = retain_nodes(nodes).count();
@@ -95,7 +111,7 @@ impl Freshness {
         };
     }
 
-    fn has_caught_up(&self, links: &Links, node: &Node) -> bool {
+    pub(super) fn has_caught_up(&self, links: &Links, node: &Node) -> bool {
         let mut peers = (0..node.shards).map(|shard| Peer { node: node.idx, shard: ShardId(shard) });
         !self.unsynced.contains(&node.idx) && peers.all(|peer| self.finished.contains(&(peer, links.arrives_at(peer))))
     }

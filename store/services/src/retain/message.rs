@@ -41,10 +41,12 @@ pub enum RetainMessage {
     Progress { peer: Peer, progress: Progress },
     /// The sender has handled all that came before this [`Progress::Step`].
     Stepped { peer: Peer, step: u64 },
-    /// The versions that a peer has of these topics. Answered by `Wanted` if some are newer.
+    /// The versions that a peer has of these topics. Answered by `Wanted` if some are newer, and by `Deleted`.
     Offered { peer: Peer, range: RangeIdx, tenant: TenantIdx, offers: Vec<(String, Version)> },
     /// The topics to fetch from the peer.
     Wanted { peer: Peer, tenant: TenantIdx, topics: Vec<String> },
+    /// The offered messages that were deleted while the peer was away.
+    Deleted { peer: Peer, tenant: TenantIdx, offers: Vec<(String, Version)> },
     /// Searches one range, in a later turn if `is_later`. Answered by `Found`.
     Find { req: ReqId, range: RangeIdx, find: Box<Find>, is_later: bool },
     /// Searches all ranges of a shard that can have a match. Answered by one or more `Found`.

@@ -7,12 +7,13 @@
 //! copies equal. A node without the role sends [`lookups`] to a retain node, which [serves them](requests).
 //!
 //! Retain nodes that meet make [comparisons](anti_entropy), in [`steps`]. Meanwhile, searches may have to wait for
-//! [`freshness`]. The loss of a node causes [`repeats`].
+//! [`freshness`]. The loss of a node causes [`repeats`]. Old deletions are known by the [`horizon`].
 
 mod anti_entropy;
 mod branches;
 mod conversion;
 mod freshness;
+mod horizon;
 mod lookups;
 mod message;
 mod paging;
@@ -33,7 +34,7 @@ pub(crate) use summary::Summaries;
 use super::blobs::{self, Need, Waiter};
 use super::context::{Context, Layout};
 use super::ranges::RangeSet;
-use super::wire::Remote;
+use super::wire::{Offer, Remote};
 use anti_entropy::Comparison;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
@@ -79,6 +80,8 @@ pub(crate) struct RetainService {
     compared: BTreeSet<NodeIdx>,
     /// When comparisons are repeated.
     repeat_at: Option<Instant>,
+    /// When the ranges next note with which nodes they are in step.
+    in_step_due_at: Instant,
     steps: Steps,
     freshness: Freshness,
     /// Searches that wait until the ranges are fresh, oldest first, and the shards that have sent them. They wait here
@@ -105,6 +108,7 @@ impl RetainService {
             comparisons: LiteMap::new(),
             compared: BTreeSet::new(),
             repeat_at: None,
+            in_step_due_at: Instant::default(),
             steps: Steps::default(),
             freshness: Freshness::default(),
             held: VecDeque::new(),
@@ -199,13 +203,12 @@ impl RetainService {
                 }
             }
             RetainMessage::Stepped { peer, step } => self.steps.confirm(cx, peer, step),
-            RetainMessage::Offered { peer, range, tenant, mut offers } => {
-                let table = self.table(cx, range);
-                offers.retain(|(topic, version)| table.is_older(tenant, topic, *version));
-                if !offers.is_empty() {
-                    let topics = offers.into_iter().map(|(topic, _)| topic).collect();
-                    cx.out.send(from, RetainMessage::Wanted { peer, tenant, topics });
-                }
+            RetainMessage::Offered { peer, range, tenant, offers } => {
+                self.answer_offers(cx, (from, peer), (range, tenant), offers);
+            }
+            RetainMessage::Deleted { peer, tenant, offers } => {
+                let offers = offers.iter().map(|(topic, version)| Offer::new(topic, *version)).collect();
+                cx.send_remote(peer.via(), Some(tenant), &Remote::Deleted { offers });
             }
             RetainMessage::Wanted { peer, tenant, topics } => {
                 cx.send_remote(peer.via(), Some(tenant), &Remote::Want { topics });

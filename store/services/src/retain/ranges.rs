@@ -17,7 +17,8 @@ use bifro_core::timing::RETAINED_POSTPONED_MAX;
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
 use bifro_range::limits::RETAINED_FIND_STEPS_MAX;
-use bifro_range::retain::{Find, Reached, RetainEffect, RetainTable, Version, loaded_keys};
+use bifro_range::retain::{Find, HORIZON_KEY, Reached, RetainEffect, RetainTable, Version, loaded_keys};
+use bifro_range::span::Span;
 use bifro_store::host::{Host, HostError};
 use std::sync::Arc;
 
@@ -105,7 +106,9 @@ impl RetainService {
         let table = &mut self.ranges[cx.layout.local(range)].machine;
         *table = RetainTable::durable();
         follow_format(table, host);
-        host.for_each(RangeId::of(RangeKind::Retain, range), vec![loaded_keys()], |_, record| {
+        let id = RangeId::of(RangeKind::Retain, range);
+        host.for_each(id, vec![Span::only(HORIZON_KEY)], |_, record| table.load_horizon(record))?;
+        host.for_each(id, vec![loaded_keys()], |_, record| {
             table.load(record, find_tenant)?;
             while table.cached_bytes() > LOADED_CACHE_BYTES && table.page_out_next(0) {}
             // The list of new topics would keep their payloads.

@@ -42,6 +42,7 @@ impl RetainService {
         match (via, tenant, message) {
             (Via::To(node), None, Remote::Retained { token }) => self.replication.confirm(cx, token, &[node]),
             (Via::To(node), Some(tenant), Remote::Want { topics }) => self.note_wanted(node, tenant, topics),
+            (Via::To(_), Some(tenant), Remote::Deleted { offers }) => self.delete_offered(cx, now, tenant, &offers),
             (Via::To(node), None, Remote::Differing { range, buckets }) => {
                 return self.list_buckets(cx, node, RangeIdx(range), &buckets);
             }
@@ -143,6 +144,7 @@ impl RetainService {
         self.comparisons.remove(&node);
         self.paging.cancel_step(node);
         self.compared.remove(&node);
+        self.freshness.forget_offered(node);
         self.lookups.fail_over(cx, now, node);
     }
 
@@ -170,6 +172,7 @@ impl RetainService {
         self.repeat_if_due(cx, now);
         self.freshness.follow_leases(&cx.links, now, unsynced);
         self.freshness.review(&cx.links, now);
+        self.note_in_step(cx, now);
         self.release_searches(cx, now);
     }
 }

@@ -172,6 +172,8 @@ pub(crate) enum Remote {
     },
     /// Back: the topic of that will has a newer value.
     WillOutdated { req: u64 },
+    /// Back: these offered messages were deleted while the receiver was away.
+    Deleted { offers: Vec<Offer> },
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -198,7 +200,7 @@ impl Remote {
     /// The oldest link that carries the message. Name each variant here that the previous release lacks.
     pub(crate) const fn needs(&self) -> LinkVersion {
         match self {
-            Self::SetLateWill { .. } | Self::WillOutdated { .. } => LinkVersion::V0_6,
+            Self::SetLateWill { .. } | Self::WillOutdated { .. } | Self::Deleted { .. } => LinkVersion::V0_6,
             _ => LinkVersion::V0_5,
         }
     }
@@ -248,6 +250,7 @@ impl Remote {
             | Self::Retained { .. }
             | Self::Offer { .. }
             | Self::Want { .. }
+            | Self::Deleted { .. }
             | Self::SetRetained { .. }
             | Self::RetainedSet { .. }
             | Self::SetLateWill { .. }

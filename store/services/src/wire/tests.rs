@@ -125,3 +125,9 @@ fn messages_of_late_wills_are_as_recorded() {
     let will = Remote::SetLateWill { req: 28, replica: b"a replica".to_vec(), lost_for_us: 29 };
     check_recorded("late-wills", &[will, Remote::WillOutdated { req: 28 }]);
 }
+
+#[test]
+fn the_answer_about_deleted_messages_is_as_recorded() {
+    let offer = Offer { topic: "t".to_owned(), at: 30, node: 31 };
+    check_recorded("deleted-retained", &[Remote::Deleted { offers: vec![offer] }]);
+}

@@ -127,6 +127,39 @@ fn a_node_that_is_back_from_a_cut_answers_with_current_messages_only() {
 }
 
 #[test]
+fn a_node_that_is_back_brings_its_new_message_but_none_whose_tombstone_was_dropped() {
+    for seed in 0..6 {
+        let (mut cluster, away) = (Cluster::settled(seed, 3), 1 + seed as usize % 2);
+        cluster.retain(away, 0, "t/01", "old");
+        cluster.pass(Duration::from_secs(60));
+        for services in cluster.nodes.iter_mut().flat_map(|node| &mut node.shards) {
+            // Each range keeps one tombstone.
+            services.retain.set_memory_budget(1);
+        }
+        cluster.isolate(away);
+        cluster.retain(away, 0, "u", "own");
+        cluster.pass(Duration::from_secs(2));
+        for topic in ["t/00".to_owned(), "t/01".to_owned()].into_iter().chain((0..50).map(|n| format!("x/{n}"))) {
+            cluster.retain(0, 0, &topic, "");
+            cluster.run_until_idle();
+        }
+        cluster.announce_nodes();
+        cluster.link_all(away);
+        let expected = [&all("old")[2..], &["u=own".to_owned()]].concat();
+        for mut answer in cluster.search_throughout(away) {
+            answer.sort_unstable();
+            assert_eq!(answer, expected, "seed {seed}");
+        }
+        cluster.pass(4 * COMPARISON_REPEAT_DELAY);
+        for node in 0..3 {
+            let mut answer = cluster.retained(node);
+            answer.sort_unstable();
+            assert_eq!(answer, expected, "seed {seed}, node {node}");
+        }
+    }
+}
+
+#[test]
 fn a_node_that_is_back_does_not_trust_summaries_that_lack_new_topics() {
     for seed in 0..12 {
         let mut cluster = Cluster::new(seed, 3);
