@@ -239,6 +239,17 @@ pub struct ServedRanges {
     pub served: Vec<(RangeIdx, u64)>,
 }
 
+/// What a shard knows of the messages that ended sessions give to other members of their shared groups.
+#[derive(Debug)]
+pub struct HandBacks {
+    /// How many this process has offered.
+    pub offered: u64,
+    /// A tenant with an ended session that may still have some.
+    pub waiting_in: Option<TenantName>,
+    /// The ranges for which that holds.
+    pub ranges: ServedRanges,
+}
+
 /// The partitions of queues that a shard serves.
 #[derive(Debug)]
 pub struct ServedPartitions {
@@ -264,6 +275,8 @@ pub enum StoreCommand {
     Ranges(Reply<ServedRanges>),
     /// Read sessions of a range. The answer is `None` if the range is not served here.
     Sessions(RangeIdx, Scan, Reply<Option<Slice<SessionReport>>>),
+    /// Report the hand-backs of one tenant, or of all.
+    HandBacks(Option<TenantIdx>, Reply<HandBacks>),
     /// Report sessions that are filling up. Each range names a few at most.
     Filling(Reply<Vec<FillingSession>>),
     /// Operate on one session.

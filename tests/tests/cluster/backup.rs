@@ -75,6 +75,34 @@ fn every_message_acknowledged_before_a_backup_is_restored_although_a_node_dies_d
 }
 
 #[test]
+fn messages_that_an_ending_member_hands_to_one_that_was_read_already_are_in_the_backup() {
+    let nodes = replicated(1);
+    let (api, members) = (Api::of(&nodes[0]), ["first", "second", "third", "fourth"]);
+    for member in members {
+        let mut client = resume(&nodes[0], member).0;
+        client.subscribe("$share/g/t/#", QoS::AtLeastOnce);
+        client.disconnect();
+    }
+    for n in 0..40 {
+        api.ok("POST /publish", &json!({ "topic": format!("t/{n}"), "qos": 1 }));
+    }
+    let (mut saved, mut query, mut have_ended) = (String::new(), json!({}), false);
+    loop {
+        let page = api.until("GET /backup", &query, |page| page["entries"].is_array());
+        saved += &page["entries"].to_string();
+        let unread = Vec::from_iter(members.into_iter().filter(|member| !saved.contains(&format!("\"{member}\""))));
+        if !have_ended && unread.len() < members.len() {
+            have_ended = true;
+            assert!(!unread.is_empty(), "the members are in several ranges");
+            unread.iter().for_each(|member| _ = api.ok("DELETE /session", &json!({ "client_id": member })));
+        }
+        let Some(cursor) = page["next_cursor"].as_str() else { break };
+        query = json!({ "cursor": cursor });
+    }
+    assert_eq!((0..40).find(|n| !saved.contains(&format!("\"t/{n}\""))), None);
+}
+
+#[test]
 fn a_node_that_has_just_come_back_leaves_no_retained_message_out_and_no_quota_hinders_the_restore() {
     let mut nodes = replicated(3);
     let (api, away) = (Api::of(&nodes[0]), nodes.remove(2).crash());

@@ -2,10 +2,12 @@
 //!
 //! Messages move while a backup runs: a will or a delayed message is published, and a local connector passes a message
 //! on. So each source is read before its receivers. Such a message may be in the backup twice, but is never missing.
-//! A restore needs the receivers first, so it takes the sources [late](BackupEntry::is_late).
+//! A restore needs the receivers first, so it takes the sources [late](BackupEntry::is_late). Messages that move
+//! between sessions need further [rounds](super::backup_rounds).
 //!
 //! A page is complete or fails, and can be asked for again.
 
+use super::backup_rounds::Round;
 use super::connection_backup::{ConnectionOffset, export_connections};
 use super::delayed_backup::{DelayedOffset, export_delayed};
 use super::delayed_walk::survey;
@@ -43,6 +45,7 @@ use bifro_core::ports::InboxMessage;
 use bifro_core::settings::Resource;
 use bifro_core::version::FeatureLevel;
 use bifro_events::clock;
+use bifro_mqtt::topic::is_shared;
 use serde::{Deserialize, Serialize};
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -62,13 +65,16 @@ pub async fn read_backup(control: Arc<Control>, who: Principal, query: BackupQue
     if let (Some(tenant), None) = (only.clone(), &cursor) {
         existing(&control, &who, TenantName { tenant }).await?;
     }
-    let (sources_first, position) = match cursor {
-        Some(Cursor::SourcesFirst { position }) => (true, position),
-        Some(Cursor::Of0_5(position)) => (false, position),
-        None => (control.peers.level() >= FeatureLevel::V0_6_FINISHED, Position::Tenants(String::new())),
+    let (sources_first, position, mut round) = match cursor {
+        Some(Cursor::SourcesFirst { position, round }) => (true, position, round),
+        Some(Cursor::Of0_5(position)) => (false, position, Round::default()),
+        None => {
+            (control.peers.level() >= FeatureLevel::V0_6_FINISHED, Position::Tenants(String::new()), Round::default())
+        }
     };
-    let (only, stage) = (only.as_deref(), discriminant(&position));
-    let (mut entries, rest) = export(&control, position, only, (query.blobs == Some(true), sources_first)).await?;
+    let (only, stage, was_of_sessions) = (only.as_deref(), discriminant(&position), position.is_of_sessions());
+    let how = (query.blobs == Some(true), sources_first, round.is_repeat());
+    let (mut entries, rest) = export(&control, position, only, how).await?;
     entries.retain(|entry| entry.tenant().zip(only).is_none_or(|(tenant, only)| tenant == only));
     let has_blobs = entries.iter().flat_map(BackupEntry::messages).any(|queued| queued.blob.is_some());
     let format = match (has_blobs, sources_first) {
@@ -76,9 +82,16 @@ pub async fn read_backup(control: Arc<Control>, who: Principal, query: BackupQue
         (false, true) => LATE_FORMAT,
         (false, false) => FORMAT,
     };
-    let next = rest.or_else(|| stages(sources_first, only).skip_while(|it| discriminant(it) != stage).nth(1));
-    let next =
-        next.map(|position| if sources_first { Cursor::SourcesFirst { position } } else { Cursor::Of0_5(position) });
+    let mut next = rest.or_else(|| stages(sources_first, only).skip_while(|it| discriminant(it) != stage).nth(1));
+    if sources_first && was_of_sessions != next.as_ref().is_some_and(Position::is_of_sessions) {
+        if !was_of_sessions {
+            round = Round::first(&control, only).await?;
+        } else if let Some(repeat) = round.end(&control, only).await? {
+            (round, next) = (repeat, stages(sources_first, only).find(Position::is_of_sessions));
+        }
+    }
+    let next = next
+        .map(|position| if sources_first { Cursor::SourcesFirst { position, round } } else { Cursor::Of0_5(position) });
     let next_cursor = next.map(|next| control.cursors.write("backup", &next));
     Ok(BackupPage { cluster: cluster_name(&control).await?, format, entries, next_cursor })
 }
@@ -130,6 +143,8 @@ pub async fn record_backup(control: Arc<Control>, _: Principal, backup: Verified
 enum Cursor {
     SourcesFirst {
         position: Position,
+        #[serde(default)]
+        round: Round,
     },
     /// Until the upgrade is finished, a backup is one that release 0.5 can continue and restore.
     Of0_5(Position),
@@ -153,6 +168,12 @@ enum Position {
     Keys,
 }
 
+impl Position {
+    const fn is_of_sessions(&self) -> bool {
+        matches!(self, Self::Sessions(..))
+    }
+}
+
 /// A session of a range, and how far its queue has been read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct SessionOffset {
@@ -163,6 +184,9 @@ struct SessionOffset {
     /// As [`BackupQuery::blobs`](bifro_api_types::backup::BackupQuery::blobs).
     #[serde(default)]
     names_blobs: bool,
+    /// Only the members of shared groups.
+    #[serde(default)]
+    members_only: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -209,7 +233,7 @@ impl Call for ExportSessions {
     type Answer = (Vec<BackupEntry>, Option<SessionOffset>);
 
     async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        let (Self(part, SessionOffset { at, queue: mut begun, tenant, names_blobs }), mut entries) =
+        let (Self(part, SessionOffset { at, queue: mut begun, tenant, names_blobs, members_only }), mut entries) =
             (self, Entries::new());
         let (selector, mut from) = (Selector { tenant, ..Selector::default() }, Some(at));
         while let Some(at) = from {
@@ -221,12 +245,18 @@ impl Call for ExportSessions {
             for session in slice.items {
                 let at = session.slot.index;
                 if entries.is_full() {
-                    return Ok((entries.all, Some(SessionOffset { at, queue: begun, tenant: None, names_blobs })));
+                    return Ok((entries.all, Some(SessionOffset { at, queue: begun, ..SessionOffset::default() })));
+                }
+                if members_only && begun.is_none() && !session.subscriptions.iter().any(|(full, _)| is_shared(full)) {
+                    continue;
                 }
                 if let Some(rest) =
                     export_session(&control.local, session, begun.take(), names_blobs, &mut entries).await?
                 {
-                    return Ok((entries.all, Some(SessionOffset { at, queue: Some(rest), tenant: None, names_blobs })));
+                    return Ok((
+                        entries.all,
+                        Some(SessionOffset { at, queue: Some(rest), ..SessionOffset::default() }),
+                    ));
                 }
             }
             from = slice.next;
@@ -332,7 +362,7 @@ async fn export_sessions(
     from: Part,
     offset: SessionOffset,
     only: Option<&str>,
-    names_blobs: bool,
+    (names_blobs, members_only): (bool, bool),
 ) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
     let layout = walk::read_layout(control).await;
     // Without replicas, a silent node has sessions that no other has.
@@ -351,7 +381,8 @@ async fn export_sessions(
         return Ok((Vec::new(), None));
     };
     let offset = if part == from { offset } else { SessionOffset::default() };
-    let export = ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), names_blobs, ..offset });
+    let export =
+        ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), names_blobs, members_only, ..offset });
     let (entries, rest) = control.call(member.as_ref().ok_or_else(walk::no_leader)?, export).await?;
     let next =
         rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
@@ -465,7 +496,7 @@ async fn export(
     control: &Arc<Control>,
     position: Position,
     only: Option<&str>,
-    (names_blobs, sources_first): (bool, bool),
+    (names_blobs, sources_first, members_only): (bool, bool, bool),
 ) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
     let catalog = control.queues.catalog();
     let is_source = |key: &QueueKey| {
@@ -481,7 +512,9 @@ async fn export(
             let (entries, rest) = export_connections(control, from, only).await?;
             (entries, rest.map(Position::Connections))
         }
-        Position::Sessions(part, offset) => export_sessions(control, part, offset, only, names_blobs).await?,
+        Position::Sessions(part, offset) => {
+            export_sessions(control, part, offset, only, (names_blobs, members_only)).await?
+        }
         Position::Retained(export) => {
             let (entries, rest) = export_retained(control, export).await?;
             (entries, rest.filter(|rest| only.is_none_or(|only| only == rest.tenant)).map(Position::Retained))

@@ -2,6 +2,7 @@
 //! operations, which keep a request to what its key may see and do, and the [calls](crate::calls) that they send.
 
 pub mod backup;
+mod backup_rounds;
 pub mod bans;
 pub mod blobs;
 pub mod clients;
@@ -54,6 +55,7 @@ pub(super) fn calls() -> Vec<Served> {
     let of_clients = [clients::calls, refresh::calls, sessions::calls, subscriptions::calls, top::calls];
     let of_data = [
         backup::calls,
+        backup_rounds::calls,
         connection_backup::calls,
         connectors::calls,
         delayed_backup::calls,

@@ -8,6 +8,11 @@ pub(super) const SHARE_PREFIX: &str = "$share/";
 /// Prefix of an ordered shared filter.
 const ORDERED_SHARE_PREFIX: &str = "$oshare/";
 
+/// Whether a valid filter is that of a shared subscription.
+pub fn is_shared(full: &str) -> bool {
+    full.starts_with(SHARE_PREFIX) || full.starts_with(ORDERED_SHARE_PREFIX)
+}
+
 /// A parsed and validated filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParsedFilter<'a> {

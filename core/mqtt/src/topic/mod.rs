@@ -25,7 +25,7 @@ mod tests;
 pub mod topic_tree;
 mod worker;
 
-pub use filter::{ParsedFilter, check_filter};
+pub use filter::{ParsedFilter, check_filter, is_shared};
 pub use filter_index::{FilterIndex, Root, Search, Shapes};
 pub use name::{TopicError, TopicLimits, check_name};
 pub use relation::{filter_covers, filter_matches, filters_overlap};

@@ -18,6 +18,7 @@ use bifro_core::ids::{RangeIdx, Slot};
 use bifro_core::ports::{PortError, Receiver};
 use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
+use bifro_mqtt::topic::is_shared;
 
 /// The prefix of the reserved user name for a session's remains.
 const REMAINS: &str = "\0ended ";
@@ -33,6 +34,9 @@ impl InboxTable {
             // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
             effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will: will.clone(), stored: None });
         }
+        if inbox.subscriptions.iter().any(|(_, subscription)| is_shared(&subscription.full)) {
+            self.ended_members.insert(slot);
+        }
         inbox.remove_some(range, &mut self.accounts, effects);
         // Its own routes go first, so that it is not chosen as a member again.
         if inbox.subscriptions.len() == 0 && self.transfer.is_none() {
@@ -47,6 +51,7 @@ impl InboxTable {
             }
             self.accounts.delete_session(slot);
             self.inboxes.remove(slot);
+            self.ended_members.remove(&slot);
         } else {
             self.keep_remains(now + REMOVAL_PAUSE, slot);
         }

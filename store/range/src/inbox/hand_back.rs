@@ -15,7 +15,7 @@ use crate::span::Priority;
 use alloc::format;
 use alloc::vec::Vec;
 use bifro_core::event::{Event, EventKind};
-use bifro_core::ids::InboxSeq;
+use bifro_core::ids::{InboxSeq, TenantIdx};
 use bifro_core::message::QoS;
 use bifro_core::ports::{InternalKind, StoredPublish};
 use bifro_core::time::Instant;
@@ -53,6 +53,15 @@ impl InboxTable {
         });
         self.accounts.put_counter(slot.generation);
         self.keep_remains(now, slot);
+    }
+
+    /// The name of a tenant with an ended session that may still have messages for a group. It looks at all sessions.
+    pub fn tenant_handing_back(&self, only: Option<TenantIdx>) -> Option<&str> {
+        // A session that an operator has ended waits, unseen, until its will is published.
+        let is_over = |inbox: &Inbox| inbox.has_ended() || inbox.keeps_only_a_will;
+        let mut remains = self.inboxes.iter().filter(|it| is_over(it) && only.is_none_or(|only| only == it.tenant));
+        let has_shared = |inbox: &Inbox| inbox.queue.iter().any(|(_, queued)| !queued.resident.shared.is_empty());
+        remains.find(|inbox| self.ended_members.contains(&inbox.slot) || has_shared(inbox)).map(|it| &*it.client.tenant)
     }
 }
 

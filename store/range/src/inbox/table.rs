@@ -93,6 +93,8 @@ pub struct InboxTable {
     pub(super) inboxes: SlotTable<Inbox>,
     pub(super) index: Index,
     pub(super) deadlines: Deadlines<Slot>,
+    /// The remains of sessions that were in a shared group, and have ended under this leader.
+    pub(super) ended_members: BTreeSet<Slot>,
     pub(super) last_epoch: u64,
     pub(super) accounts: Accounts,
     /// Sessions whose records must be rewritten after a clock change.

@@ -7,8 +7,8 @@ use super::ranges::fetch;
 use super::{Caller, InboxAnswer, InboxService};
 use crate::context::Context;
 use crate::dist::DistService;
-use bifro_core::admin::{Reply, ServedRanges, SessionKey, SessionOp, SessionOutcome};
-use bifro_core::ids::{InboxSeq, NodeIdx, RangeIdx, ReqId, Slot};
+use bifro_core::admin::{HandBacks, Reply, ServedRanges, SessionKey, SessionOp, SessionOutcome};
+use bifro_core::ids::{InboxSeq, NodeIdx, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::ports::PortError;
 use bifro_core::time::Instant;
 use bifro_range::inbox::{Fetched, InboxEffect, queued_keys};
@@ -80,6 +80,14 @@ impl InboxService {
             are_replicated: self.client.is_some(),
             served: served.map(|range| (range, self.table(cx, range).totals().inboxes)).collect(),
         }
+    }
+
+    pub(crate) fn hand_backs(&self, cx: &Context, only: Option<TenantIdx>) -> HandBacks {
+        let is_wanted = |tenant: TenantIdx| only.is_none_or(|only| only == tenant);
+        let offered = cx.handed_back.iter().filter(|(tenant, _)| is_wanted(**tenant)).map(|(_, count)| count).sum();
+        let ranges = self.served_ranges(cx);
+        let waiting = ranges.served.iter().find_map(|&(range, _)| self.table(cx, range).tenant_handing_back(only));
+        HandBacks { offered, waiting_in: waiting.map(Into::into), ranges }
     }
 
     /// Whether a range, which may be any number, is served by this shard.

@@ -448,6 +448,7 @@ impl InboxService {
 
 fn redeliver(cx: &mut Context, tenant: TenantIdx, route: &RouteFilter, message: Arc<Message>, stored: StoredPublish) {
     if let Some(group) = route.group.clone() {
+        *cx.handed_back.entry(tenant).or_default() += 1;
         cx.out.complete(Completion::Redeliver { tenant, filter: route.filter.clone(), group, message, stored });
     }
 }

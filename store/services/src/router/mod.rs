@@ -363,6 +363,7 @@ impl RangeServices {
             StoreCommand::Sessions(range, scan, reply) => {
                 reply.send(self.inbox.serves_here(cx, range).then(|| self.inbox.table(cx, range).scan(&scan)));
             }
+            StoreCommand::HandBacks(only, reply) => reply.send(self.inbox.hand_backs(cx, only)),
             StoreCommand::Filling(reply) => reply.send(self.inbox.filling(cx)),
             StoreCommand::Connections(key, reply) => {
                 reply.send(self.dict.find(cx, now, &key).filter(|_| self.leases.unsynced().is_empty()));

@@ -1,0 +1,110 @@
+//! Makes a backup read the members of shared groups again if messages may have moved between them.
+//!
+//! A member whose session ends hands its messages to other members, which the backup may have read already. So the
+//! nodes count these hand-backs, and the backup compares the counts before and after it reads the sessions. A restore
+//! replaces a session with its later copy.
+
+use super::Answer;
+use crate::Control;
+use crate::calls::Call;
+use crate::walk::no_leader;
+use bifro_api_types::Problem;
+use bifro_broker::AdminCommand;
+use bifro_core::admin::StoreCommand;
+use bifro_core::ids::{TenantIdx, keyed_hash};
+use bifro_core::timing::api::SHARD_TIMEOUT;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// How often the members are read again before the backup fails.
+const REPEATS_MAX: u8 = 20;
+
+calls! { CountHandBacks = "count_hand_backs" }
+
+/// One reading of the sessions.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Round {
+    repeats: u8,
+    /// The [`fingerprint`] at its beginning.
+    began_with: u64,
+}
+
+impl Round {
+    pub(super) async fn first(control: &Arc<Control>, only: Option<&str>) -> Answer<Self> {
+        Ok(Self { repeats: 0, began_with: fingerprint(control, only).await? })
+    }
+
+    /// Whether it reads only the members of shared groups.
+    pub(super) const fn is_repeat(self) -> bool {
+        self.repeats > 0
+    }
+
+    /// Ends this round. Returns the next one, if one is needed.
+    pub(super) async fn end(self, control: &Arc<Control>, only: Option<&str>) -> Answer<Option<Self>> {
+        let began_with = fingerprint(control, only).await?;
+        if began_with == self.began_with {
+            return Ok(None);
+        }
+        if self.repeats >= REPEATS_MAX {
+            return Err(Problem::conflict(
+                "sessions in shared groups keep ending with queued messages, so the backup could miss some: give the \
+                 members a longer session expiry, or make the backup at a quieter time",
+            ));
+        }
+        Ok(Some(Self { repeats: self.repeats + 1, began_with }))
+    }
+}
+
+/// It changes with each hand-back, and when a process comes or goes, because its count ends with it. Fails while
+/// messages are between two members, where no session shows them.
+async fn fingerprint(control: &Arc<Control>, only: Option<&str>) -> Answer<u64> {
+    let answers = control.call_all(CountHandBacks(only.map(str::to_owned))).await.answers;
+    if let Some(tenant) = answers.iter().find_map(|(_, counted)| counted.waiting_in.as_ref()) {
+        return Err(Problem::unavailable(format!(
+            "the messages of an ended session of the tenant {tenant:?} wait for another member of its shared group, \
+             and the backup would miss them: let the members receive their messages, or end their sessions"
+        )));
+    }
+    let ranges = answers.iter().filter_map(|(_, counted)| counted.replicated).max().unwrap_or(0);
+    let served: BTreeSet<u16> = answers.iter().flat_map(|(_, counted)| counted.served.iter().copied()).collect();
+    if served.len() < usize::from(ranges) {
+        return Err(no_leader());
+    }
+    let hashes = answers
+        .iter()
+        .map(|(node, counted)| keyed_hash(counted.offered, &[&node.id.0.to_le_bytes(), &node.nonce.to_le_bytes()]));
+    Ok(hashes.fold(0, u64::wrapping_add))
+}
+
+/// Asks a node for the hand-backs of one tenant, or of all.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct CountHandBacks(Option<String>);
+
+/// The sum of the shards' [`HandBacks`](bifro_core::admin::HandBacks).
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Counted {
+    offered: u64,
+    waiting_in: Option<String>,
+    /// The number of the cluster's ranges. None if this node's ranges are its own.
+    replicated: Option<u16>,
+    served: Vec<u16>,
+}
+
+impl Call for CountHandBacks {
+    type Answer = Counted;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Counted, Problem> {
+        // A tenant that is unknown here has no sessions here, under any index.
+        let only = self.0.map(|name| control.local.registry.find(&name).map_or(TenantIdx(u32::MAX), |it| it.idx));
+        let command = |reply| AdminCommand::Store(StoreCommand::HandBacks(only, reply));
+        let mut counted = Counted::default();
+        for shard in control.local.shards.ask_all(SHARD_TIMEOUT, command).await? {
+            counted.offered += shard.offered;
+            counted.waiting_in = counted.waiting_in.or_else(|| shard.waiting_in.as_deref().map(str::to_owned));
+            counted.replicated = shard.ranges.are_replicated.then_some(shard.ranges.total);
+            counted.served.extend(shard.ranges.served.iter().map(|(range, _)| range.0));
+        }
+        Ok(counted)
+    }
+}
