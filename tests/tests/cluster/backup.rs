@@ -123,6 +123,25 @@ fn a_node_that_has_just_come_back_leaves_no_retained_message_out_and_no_quota_hi
 }
 
 #[test]
+fn a_backup_just_after_the_return_of_a_node_has_no_deleted_retained_message() {
+    let mut nodes = replicated(3);
+    let api = Api::of(&nodes[0]);
+    for batch in 0..4 {
+        let message = |n| json!({ "topic": format!("t/{batch}/{n}"), "payload": "x", "retain": true, "qos": 1 });
+        api.until("POST /publish/batch", &json!({ "messages": (0..1_000).map(message).collect::<Vec<_>>() }), |done| {
+            done["failed"] == 0
+        });
+    }
+    let away = nodes.remove(2).crash();
+    wait_for(&nodes[0], &["alive", "alive", "dead"]);
+    api.until("DELETE /retained", &json!({ "filter": "t/#", "dry_run": false }), |done| done["count"] == 0);
+    api.ok("PUT /retained/message", &json!({ "topic": "kept", "payload": "x" }));
+    let (file, back) = (nodes[0].dir.join("backup").to_string_lossy().into_owned(), away.restart());
+    let saved = Api::of(&back).ctl(&["backup", &file], 0);
+    assert!(saved.contains(" 1 retained"), "{saved}");
+}
+
+#[test]
 fn a_backup_that_waits_for_a_majority_says_why_and_leaves_no_file_when_it_is_ended() {
     let mut nodes = replicated(3);
     nodes.drain(1..).for_each(|node| drop(node.crash()));

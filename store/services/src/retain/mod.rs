@@ -36,6 +36,7 @@ use super::context::{Context, Layout};
 use super::ranges::RangeSet;
 use super::wire::{Offer, Remote};
 use anti_entropy::Comparison;
+use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::{Completion, Flush, RetainWrite, RetainedRest};
@@ -60,6 +61,9 @@ use steps::Steps;
 
 /// Searches that have waited and are begun in one turn.
 pub(super) const RELEASED_PER_TURN: usize = if cfg!(test) { 2 } else { 64 };
+
+/// Takes one slice of an operator's list.
+type ListReply = Reply<Slice<Versioned, Box<str>>>;
 
 /// One shard's part of the retain service.
 pub(crate) struct RetainService {
@@ -87,6 +91,8 @@ pub(crate) struct RetainService {
     /// Searches that wait until the ranges are fresh, oldest first, and the shards that have sent them. They wait here
     /// and not there, because only this shard knows whether it has merged all that was fetched.
     held: VecDeque<(ShardId, RetainMessage)>,
+    /// Lists of operators and backups that wait for the same.
+    held_lists: Vec<(RetainedScan, ListReply)>,
     /// Scratch space, empty between calls.
     effects: Vec<RetainEffect>,
 }
@@ -112,6 +118,7 @@ impl RetainService {
             steps: Steps::default(),
             freshness: Freshness::default(),
             held: VecDeque::new(),
+            held_lists: Vec::new(),
             effects: Vec::new(),
         }
     }
@@ -158,9 +165,22 @@ impl RetainService {
         }
     }
 
+    /// Answers a list when the ranges are fresh, so that a backup gets no deleted messages. A node that knows no other
+    /// retain node answers at once.
+    pub(crate) fn list_when_fresh(&mut self, cx: &mut Context, now: Instant, scan: RetainedScan, reply: ListReply) {
+        if now < self.freshness.fresh_at() && retain_nodes(cx.links.nodes()).next().is_some() {
+            self.held_lists.push((scan, reply));
+        } else {
+            self.list(cx, now, &scan, reply);
+        }
+    }
+
     /// Begins some of the searches that have waited, if the ranges are fresh.
     fn release_searches(&mut self, cx: &mut Context, now: Instant) {
         if self.freshness.fresh_at() <= now {
+            for (scan, reply) in std::mem::take(&mut self.held_lists) {
+                self.list(cx, now, &scan, reply);
+            }
             for _ in 0..RELEASED_PER_TURN {
                 let Some((from, search)) = self.held.pop_front() else { return };
                 self.execute(cx, now, from, search);

@@ -4,10 +4,10 @@ use super::branches::Reach;
 use super::conversion::follow_format;
 use super::paging::{Item, Purpose};
 use super::replication::Replication;
-use super::{RetainMessage, RetainService};
+use super::{ListReply, RetainMessage, RetainService};
 use crate::context::Context;
 use crate::ranges::Machine;
-use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
+use bifro_core::admin::{RetainedScan, Versioned};
 use bifro_core::ids::{NodeId, NodeIdx, RangeId, RangeIdx, RangeKind, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::{Flush, PortError, RetainWrite, RetainedMessage};
@@ -169,13 +169,7 @@ impl RetainService {
     }
 
     /// One slice of an operator's list. Topics are spread evenly, so a few from each range make a run without gaps.
-    pub(crate) fn list(
-        &mut self,
-        cx: &mut Context,
-        now: Instant,
-        scan: &RetainedScan,
-        reply: Reply<Slice<Versioned, Box<str>>>,
-    ) {
+    pub(super) fn list(&mut self, cx: &mut Context, now: Instant, scan: &RetainedScan, reply: ListReply) {
         let ranges = self.ranges.all();
         let most = 2 * scan.limit / usize::from(cx.layout.ranges) + LISTED_MIN;
         let steps = most.max(LISTED_STEPS / ranges.len().max(1));

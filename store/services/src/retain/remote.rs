@@ -161,7 +161,7 @@ impl RetainService {
     }
 
     pub(crate) fn next_cluster_timeout(&self) -> Option<Instant> {
-        let held = (!self.held.is_empty()).then(|| self.freshness.fresh_at());
+        let held = (self.held.len() + self.held_lists.len() > 0).then(|| self.freshness.fresh_at());
         let steps = self.comparisons.values().filter_map(|comparison| comparison.next_timeout()).min();
         earlier(earlier(self.lookups.next_timeout(), steps), earlier(held, self.repeat_at))
     }

@@ -369,7 +369,8 @@ impl RangeServices {
                 reply.send(self.dict.find(cx, now, &key).filter(|_| self.leases.unsynced().is_empty()));
             }
             StoreCommand::Retained(scan, reply) => {
-                self.retain.list(cx, now, &scan, reply);
+                self.retain.follow_leases(cx, now, self.leases.unsynced());
+                self.retain.list_when_fresh(cx, now, scan, reply);
                 self.run_local(now);
             }
             StoreCommand::Partitions(which, reply) => reply.send(self.inbox.served_partitions(cx, &which)),
