@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// Roles that at least one node needs, with the consequence if none has it.
 const NEEDED: [(Roles, &str); 3] = [
     (Roles::INBOX, "inbox: persistent sessions are refused (0x88) until a node with roles.inbox = true joins"),
-    (Roles::RETAIN, "retain: no message is retained, and none is found, until a node with roles.retain = true joins"),
+    (Roles::RETAIN, "retain: retained publishes are refused until a node with roles.retain = true joins"),
     (
         Roles::SESSION_DICT,
         "session_dict: all nodes keep the owners of client ids until one with roles.session_dict = true joins",

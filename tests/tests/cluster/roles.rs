@@ -3,6 +3,7 @@
 use super::departures::bifroctl;
 use super::replication::until_replicated;
 use bifro_core::client::Version;
+use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{Client, ConnectOptions};
 use bifro_tests::cluster::{SECRET, free_address, page, table, wait_for};
@@ -145,10 +146,13 @@ fn front_ends_without_stores_refuse_persistent_sessions_and_say_why() {
     let mut client = Client::open(nodes[1].tcp(), Version::V5);
     assert_eq!(client.login(&kept).err(), Some(Reason::SERVER_UNAVAILABLE));
     nodes[1].wait_for_log("what is missing", |line| line.contains("role inbox: persistent sessions are refused"));
-    nodes[1].wait_for_log("what is missing", |line| line.contains("role retain: no message is retained"));
+    nodes[1].wait_for_log("what is missing", |line| line.contains("role retain: retained publishes are refused"));
     let (mut client, _) = Client::connect_with(nodes[0].tcp(), &ConnectOptions::new(Version::V5, "transient"));
     client.subscribe("t", bifro_core::message::QoS::AtLeastOnce);
     let mut publisher = Client::connect(nodes[1].tcp(), Version::V5, "p");
     assert_eq!(publisher.publish_acked("t", b"all the same"), Reason::SUCCESS);
     client.recv_publish();
+    publisher.publish("kept", b"nowhere", bifro_core::message::QoS::AtLeastOnce, true);
+    let answer = publisher.recv_within(3 * PATIENCE).flatten().expect("an answer");
+    assert!(matches!(answer.packet(), Packet::PubAck(ack) if ack.reason.is_error()), "{answer:?}");
 }
