@@ -129,20 +129,35 @@ impl BackupArgs {
     }
 }
 
-/// What the first page says about the whole backup.
+/// The first page, and what it says about the whole backup.
 #[derive(Deserialize)]
 struct FirstPage {
     format: u32,
     cluster: Option<String>,
+    /// Taken before the page was asked for.
+    #[serde(skip)]
+    began_at: String,
+    #[serde(skip)]
+    answer: String,
 }
 
 impl FirstPage {
     fn read(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Self, CtlError> {
-        let query = Query(BackupQuery { cursor: None, tenant: tenant.map(str::to_owned), blobs: None });
-        let answer =
-            persist(&mut Progress::new(shell.console.notes), || shell.endpoint.send(route::ReadBackup, &query))?;
-        shell.parse(&answer)
+        let began_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let answer = read_page(shell.endpoint, &mut Progress::new(shell.console.notes), tenant, None)?;
+        let page: Self = shell.parse(&answer)?;
+        Ok(Self { began_at, answer, ..page })
     }
+}
+
+fn read_page(
+    endpoint: &Endpoint,
+    progress: &mut Progress<'_>,
+    tenant: Option<&str>,
+    cursor: Option<String>,
+) -> Result<String, CtlError> {
+    let query = Query(BackupQuery { cursor, tenant: tenant.map(str::to_owned), blobs: Some(true) });
+    persist(progress, || endpoint.send(route::ReadBackup, &query))
 }
 
 /// Removes a file if a signal ends the program.
@@ -175,14 +190,12 @@ fn copy(
         next_cursor: Option<String>,
     }
     let mut contents = Contents::default();
-    contents.began_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    contents.began_at.clone_from(&first.began_at);
     contents.tenant = tenant.map(str::to_owned);
     contents.cluster.clone_from(&first.cluster);
-    let (mut writer, mut cursor) = (Writer::begin(to, &contents, first.format).map_err(unwritable)?, None);
-    let mut saved = SavedBlobs::default();
+    let mut writer = Writer::begin(to, &contents, first.format).map_err(unwritable)?;
+    let (mut saved, mut answer) = (SavedBlobs::default(), first.answer.clone());
     loop {
-        let query = Query(BackupQuery { cursor: cursor.clone(), tenant: contents.tenant.clone(), blobs: Some(true) });
-        let answer = persist(progress, || endpoint.send(route::ReadBackup, &query))?;
         let unreadable = |error| {
             endpoint.fault(format!("its backup is not understood ({error}): is this bifroctl older than the node?"))
         };
@@ -203,10 +216,10 @@ fn copy(
             write(&format!("{{\"format\":{format},\"entries\":{entries}}}"))?;
         }
         progress.update(|| format!("so far: {contents}"));
-        cursor = next_cursor;
-        if cursor.is_none() {
+        if next_cursor.is_none() {
             return writer.end(&contents).map(|()| contents).map_err(unwritable);
         }
+        answer = read_page(endpoint, progress, tenant, next_cursor)?;
     }
 }
 
