@@ -47,6 +47,8 @@ pub enum Proof {
     File(Fingerprint),
     /// A database, at this date in milliseconds since 1970.
     Database(U56),
+    /// Another provider, by a number above zero. Release 0.5 reads it as [`Proof::None`].
+    Provider(U56),
 }
 
 /// What the verification of a client's certificate has relied on. Needless certificates only add to it.
@@ -85,6 +87,7 @@ impl Credentials {
             Proof::User(hash) => hash.tagged(1),
             Proof::File(line) => line.tagged(2),
             Proof::Database(date) => date.tagged(3),
+            Proof::Provider(number) => number.to_bits(),
         }]);
         if let Some(reliance) = &self.certificate {
             words.extend(reliance.certificates.iter().map(|certificate| certificate.tagged(1)));
@@ -102,6 +105,7 @@ impl Credentials {
             Some((1, hash)) => Proof::User(hash),
             Some((2, line)) => Proof::File(line),
             Some((3, date)) => Proof::Database(date),
+            Some((0, number)) if number.to_bits() > 0 => Proof::Provider(number),
             _ => Proof::None,
         };
         let tagged = |wanted| parts.clone().filter(move |&(tag, _)| tag == wanted).map(|(_, part)| part);
@@ -127,6 +131,7 @@ mod tests {
             (Proof::User(zero), None, &[1 << 56, 0]),
             (Proof::File(most), chain(&[most, zero], &[zero], 0), &[(3 << 56) - 1, (2 << 56) - 1, 1 << 56, 2 << 56]),
             (Proof::Database(most), None, &[(4 << 56) - 1, 0]),
+            (Proof::Provider(most), None, &[(1 << 56) - 1, 0]),
         ] {
             let credentials = Credentials { proof, certificate };
             assert_eq!(credentials.to_words().as_deref(), Some(words));

@@ -119,6 +119,11 @@ pub trait Authorizer: Send + Sync + core::fmt::Debug {
         None
     }
 
+    /// Why the listener with this index no longer admits a client that is connected to it. It is asked after a reload.
+    fn objection_to_login(&self, _client: &ClientInfo, _listener: usize) -> Option<&'static str> {
+        None
+    }
+
     /// Whether this node has the changes of rights that are older than `age`, as far as it can get them.
     fn is_current(&self, _age: Duration) -> bool {
         true

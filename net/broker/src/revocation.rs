@@ -1,5 +1,5 @@
 //! Applies a reload to all sessions, and ends those of users whom it has deleted or given a new password, and
-//! those whose certificates are no longer trusted.
+//! those whose certificates or providers are no longer trusted.
 //!
 //! The scan of connections after a reload ends them one by one. A client that authenticated after the reload was
 //! checked against the new files, and stays. An authentication in progress during the reload may have used the old
@@ -45,10 +45,21 @@ fn end_if_among(users: &[Arc<RevokedUsers>], clients: &mut Clients, slot: Slot) 
 pub(super) fn end_if_distrusted(clients: &mut Clients, slot: Slot) -> bool {
     let objection = clients.conns.get(slot).and_then(|conn| conn.staged.as_ref()?.pipeline.objection());
     let Some(detail) = objection else { return false };
+    expel(clients, slot, detail);
+    true
+}
+
+/// Ends a session if a setting that its login rests on is gone.
+fn end_if_groundless(clients: &mut Clients, slot: Slot) {
+    if let Some(detail) = clients.objection_to_login(slot) {
+        expel(clients, slot, detail);
+    }
+}
+
+fn expel(clients: &mut Clients, slot: Slot, detail: &'static str) {
     let (reason, kind) = (Reason::NOT_AUTHORIZED, EventKind::NotAuthorizedClient);
     let expulsion = Expulsion { reason, kind, detail, server_reference: None, publishes_will: false };
     clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out));
-    true
 }
 
 impl Revocation {
@@ -58,8 +69,8 @@ impl Revocation {
         if !users.is_empty() {
             self.users.push(users.clone());
             self.admitted.clear();
-            self.revoke_asked(services, users);
         }
+        self.revoke_asked(services, users);
     }
 
     /// Has these users checked when the authentication requests that are open now complete.
@@ -77,6 +88,7 @@ impl Revocation {
         }
         if let Some(users) = self.asked.remove(&req) {
             end_if_among(&users, clients, slot);
+            end_if_groundless(clients, slot);
         }
     }
 
@@ -94,6 +106,7 @@ impl Revocation {
             if !self.admitted.contains(&slot) {
                 end_if_among(&self.users, clients, slot);
             }
+            end_if_groundless(clients, slot);
             clients.with_session(slot, |session, cx, out| session.handle_reloaded(cx, out));
         }
         self.next = Some(end);

@@ -248,7 +248,7 @@ impl Authorizer for AclAuthorizer {
         let files = lists.platform.iter().chain(&lists.own).map(|list| &list.rules).chain(loaded.clone());
         let mut names = BTreeSet::from_iter(files.flat_map(|file| &file.attributes).map(|name| &**name));
         names.extend(notes::permissions(&client.rules).flat_map(|(rule, _)| notes::attributes(rule)));
-        names.extend(loaded.map(|_| notes::TENANTS_ISSUER));
+        names.extend(loaded.map(|_| notes::TENANTS_ISSUER).chain([notes::GROUNDS]));
         let note = |name| Some(notes::note(name, &attributes.iter().find_map(|source| source.value(name))?));
         let notes = Vec::from_iter(names.into_iter().filter_map(note));
         client.rules = std::mem::take(&mut client.rules).into_iter().chain(notes).collect();

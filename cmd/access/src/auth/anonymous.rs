@@ -2,7 +2,9 @@
 
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::AnonymousConfig;
+use super::grounds::REMOTE_ANONYMOUS;
 use bifro_core::client::Transport;
+use bifro_core::credentials::{Credentials, Proof};
 use bifro_core::plugin::{AuthRequest, Grant, Refusal};
 use bifro_core::tenant::TenantName;
 use std::sync::Arc;
@@ -41,7 +43,9 @@ impl Anonymous {
             return Answer::Refused(Refusal::NotAuthorized);
         }
         let tenant = request.tenant.as_ref().or(self.tenant.as_ref()).cloned();
-        Answer::Granted(Box::new(Grant { tenant, ..Grant::default() }))
+        let proof = if is_local(request) { Proof::None } else { Proof::Provider(REMOTE_ANONYMOUS) };
+        let credentials = Credentials { proof, certificate: None };
+        Answer::Granted(Box::new(Grant { tenant, credentials, ..Grant::default() }))
     }
 }
 

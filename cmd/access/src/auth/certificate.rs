@@ -3,7 +3,9 @@
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::{CertificateConfig, CertificateField, TenantField};
 use super::error::LoadError;
+use super::grounds::Grounds;
 use super::name::check_user;
+use bifro_core::credentials::Fingerprint;
 use bifro_core::plugin::{AuthRequest, ClientCertificate, Grant, Refusal};
 use bifro_core::tenant::TenantName;
 use bifro_core::tenant::check_name;
@@ -109,6 +111,17 @@ impl Certificate {
         Ok(Self { config: config.clone(), issuers })
     }
 
+    /// Keeps the settings of `older`, and the CAs of only those tenants that it has.
+    pub(super) fn among(mut self, older: &Self) -> Self {
+        self.issuers.retain(|(tenant, _)| older.config.tenant_ca.contains_key(tenant));
+        Self { config: older.config.clone(), issuers: self.issuers }
+    }
+
+    /// One [ground](super::grounds) for each CA in `tenant_ca`.
+    pub(super) fn grounds(&self) -> impl Iterator<Item = Fingerprint> {
+        self.issuers.iter().flat_map(|(tenant, all)| all.fingerprints().map(move |authority| ground(tenant, authority)))
+    }
+
     fn answer(&self, call: &Call) -> Answer {
         let Some(certificate) = &call.request.certificate else {
             call.explain("the client has no certificate, or a proxy has not verified it and sent its Common Name");
@@ -143,23 +156,32 @@ impl Certificate {
             return Err("expired, or not valid yet");
         }
         let user = user(&certificate, self.config.user)?;
-        let tenant = match self.config.tenant_from {
-            Some(field) => Some(tenant(&certificate, field)?),
-            None if self.issuers.is_empty() => self.config.tenant.clone(),
-            None => Some(self.tenant_by_issuer(&certificate)?),
+        let (tenant, authority) = match self.config.tenant_from {
+            Some(field) => (Some(tenant(&certificate, field)?), None),
+            None if self.config.tenant_ca.is_empty() => (self.config.tenant.clone(), None),
+            None => Some(self.tenant_by_issuer(&certificate)?).unzip(),
         };
         let expires_at = u64::try_from(not_after).ok().and_then(|s| s.checked_mul(1_000_000)).map(Instant::from_micros);
-        grant(tenant.as_deref(), &user, expires_at)
+        let mut grant = grant(tenant.as_deref(), &user, expires_at)?;
+        if let Some((tenant, authority)) = tenant.zip(authority) {
+            grant.attributes.push(Arc::new(Grounds(vec![ground(&tenant, authority)])));
+        }
+        Ok(grant)
     }
 
-    fn tenant_by_issuer(&self, certificate: &X509Certificate<'_>) -> Result<String, &'static str> {
-        let mut issuers = self.issuers.iter().filter(|(_, authorities)| authorities.have_issued(certificate));
+    /// The tenant, and its CA that has signed the certificate.
+    fn tenant_by_issuer(&self, certificate: &X509Certificate<'_>) -> Result<(String, Fingerprint), &'static str> {
+        let mut issuers = self.issuers.iter().filter_map(|(tenant, all)| Some((tenant, all.issuer_of(certificate)?)));
         match (issuers.next(), issuers.next()) {
-            (Some((tenant, _)), None) => Ok(tenant.clone()),
+            (Some((tenant, authority)), None) => Ok((tenant.clone(), authority)),
             (Some(_), Some(_)) => Err("tenant_ca lists its CA for more than one tenant"),
             (None, _) => Err("tenant_ca does not list the CA that has signed it"),
         }
     }
+}
+
+fn ground(tenant: &str, authority: Fingerprint) -> Fingerprint {
+    Fingerprint::of(&[tenant.as_bytes(), &authority.to_bits().to_be_bytes()])
 }
 
 fn grant(tenant: Option<&str>, user: &str, expires_at: Option<Instant>) -> Result<Grant, &'static str> {

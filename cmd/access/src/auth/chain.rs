@@ -18,7 +18,7 @@ use super::users::UserSource;
 use crate::lock;
 use bifro_api_types::users::{LoginStep, ProviderVerdict};
 use bifro_broker::TenantRegistry;
-use bifro_core::credentials::Reliance;
+use bifro_core::credentials::{Proof, Reliance};
 use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Grant, Refusal};
 use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx};
@@ -400,6 +400,9 @@ impl Run {
             }
             Answer::Granted(mut grant) => {
                 self.note_step(ProviderVerdict::Accepted, "");
+                if let (Proof::None, Some(kind)) = (grant.credentials.proof, self.answering()) {
+                    grant.credentials.proof = super::grounds::proof_of(kind);
+                }
                 if let Some(database) =
                     self.chain.rules.as_ref().filter(|_| self.answering() != Some(ProviderKind::Database))
                 {

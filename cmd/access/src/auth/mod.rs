@@ -16,6 +16,7 @@ pub mod config;
 mod database;
 pub(crate) mod error;
 pub mod grant;
+pub(crate) mod grounds;
 pub mod hash;
 pub mod http_client;
 pub mod insecure;
@@ -181,6 +182,22 @@ impl AuthPlane {
     pub fn file_lines(&self) -> Vec<Fingerprint> {
         let Providers { password, scram, .. } = &*self.shared.providers();
         password.iter().flat_map(|file| file.lines()).chain(scram.iter().flat_map(|file| file.lines())).collect()
+    }
+
+    /// The [grounds](mod@grounds) that logins can have now. `None` on a node without listeners.
+    pub(crate) fn grounds(&self) -> Option<Vec<Fingerprint>> {
+        let providers = self.shared.providers();
+        (!providers.chains.is_empty()).then(|| providers.grounds.iter().copied().collect())
+    }
+
+    /// Whether one of the [grounds](mod@grounds) in a client's list is still there.
+    pub(crate) fn has_listed_ground(&self, client: &ClientInfo) -> bool {
+        self.shared.providers().has_listed_ground(client)
+    }
+
+    /// Why the listener with this index no longer admits a login.
+    pub(crate) fn objection(&self, client: &ClientInfo, listener: usize) -> Option<&'static str> {
+        self.shared.providers().objection(client, listener)
     }
 
     /// The providers in use that accept credentials which the management API cannot delete.

@@ -28,6 +28,8 @@ pub const DATABASE: &str = "database";
 pub(crate) const ROWS: &str = "rows";
 /// The fingerprints of a session's login. Only backups have this note.
 pub const CREDENTIALS: &str = "credentials";
+/// The settings that the login rests on: see [`super::grounds`].
+pub(crate) const GROUNDS: &str = "grounds";
 /// How the placeholders for claims begin.
 pub(crate) const CLAIM: &str = "claim.";
 

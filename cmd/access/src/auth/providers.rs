@@ -14,6 +14,7 @@ use super::users::Users;
 use super::webhook::Webhook;
 use bifro_broker::RevokedUsers;
 use bifro_core::config::ListenerConfig;
+use bifro_core::credentials::Fingerprint;
 use bifro_core::tenant::DEFAULT_TENANT;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -29,10 +30,13 @@ pub(super) struct Providers {
     pub(super) jwt: Option<Arc<Issuers>>,
     pub(super) http: Option<Arc<Webhook>>,
     pub(super) database: Option<Arc<Database>>,
-    certificate: Option<Arc<Certificate>>,
-    anonymous: AnonymousConfig,
+    pub(super) certificate: Option<Arc<Certificate>>,
+    pub(super) anonymous: AnonymousConfig,
     /// Those that the configuration or a file of users names.
     pub(super) tenants: HashSet<Box<str>>,
+    /// See [`super::grounds`].
+    pub(super) grounds: HashSet<Fingerprint>,
+    pub(super) scram_lines: HashSet<Fingerprint>,
 }
 
 impl Providers {
@@ -58,8 +62,22 @@ impl Providers {
             optional(config.database.as_ref(), |config| Database::new(config, engines.pool.clone(), old_database))?;
         let certificate = optional(config.certificate.as_ref(), Certificate::load)?;
         let (chains, tenants, anonymous) = (Vec::new(), HashSet::new(), config.anonymous.clone());
-        let loaded = Self { chains, password, users, scram, jwt, http, database, certificate, anonymous, tenants };
-        let loaded = loaded.chained(config, methods, listeners)?;
+        let (grounds, scram_lines) = Default::default();
+        let loaded = Self {
+            chains,
+            password,
+            users,
+            scram,
+            jwt,
+            http,
+            database,
+            certificate,
+            anonymous,
+            tenants,
+            grounds,
+            scram_lines,
+        };
+        let loaded = loaded.chained(config, methods, listeners)?.with_grounds();
         loaded.users.weak.set_enabled(config.replace_weak_hashes);
         Ok(loaded)
     }
@@ -83,9 +101,13 @@ impl Providers {
             jwt: self.jwt.as_ref().and_then(|old| old.narrowed(&config.jwt_tables(), runtime)).map(Arc::new),
             http: self.http.clone().filter(|_| config.http.is_some()),
             database: self.database.clone().filter(|_| config.database.is_some()),
-            certificate: self.certificate.clone().filter(|_| config.certificate.is_some()),
+            certificate: renewed(self.certificate.as_ref(), config.certificate.as_ref(), |config, old| {
+                Ok(Certificate::load(config)?.among(old))
+            }),
             anonymous: self.anonymous.clone(),
             tenants: self.tenants.clone(),
+            grounds: HashSet::new(),
+            scram_lines: HashSet::new(),
         };
         narrowed.anonymous.loopback_only |= config.anonymous.loopback_only;
         for (old, wanted) in self.chains.iter().zip(methods) {
@@ -94,7 +116,7 @@ impl Providers {
             let (kinds, providers) = kept.unzip();
             narrowed.chains.push(Arc::new(Chain { providers, kinds, ..Chain::clone(old) }));
         }
-        narrowed
+        narrowed.with_grounds()
     }
 
     fn provider(&self, kind: ProviderKind, is_alone: bool) -> Option<Arc<dyn Provider>> {

@@ -9,7 +9,7 @@ mod retired;
 use crate::accounts::{Accounts, Key};
 use crate::acl::AclAuthorizer;
 use crate::auth::users::UserSource;
-use crate::auth::{AuthPlane, notes};
+use crate::auth::{AuthPlane, grounds, notes};
 use crate::directory::bans::BanIndex;
 use arc_swap::ArcSwapOption;
 use bifro_broker::{Bans, BrokerSettings};
@@ -31,6 +31,7 @@ pub struct Revocations {
     auth: OnceLock<AuthPlane>,
     passwords: Retired,
     authorities: Retired,
+    grounds: Retired,
 }
 
 /// The last part of a session's [`Key::Logout`]. A client id may be too long for a key.
@@ -49,18 +50,32 @@ fn on_port(authority: Fingerprint, port: u16) -> Fingerprint {
 
 impl Revocations {
     pub fn open(data_dir: Option<&Path>, accounts: Arc<Accounts>) -> Self {
-        let [passwords, authorities] =
-            ["passwords.seen", "authorities.seen"].map(|file| Retired::open(data_dir.map(|dir| dir.join(file))));
-        Self { accounts, bans: ArcSwapOption::empty(), auth: OnceLock::new(), passwords, authorities }
+        let [passwords, authorities, grounds] = ["passwords.seen", "authorities.seen", "logins.seen"]
+            .map(|file| Retired::open(data_dir.map(|dir| dir.join(file))));
+        Self { accounts, bans: ArcSwapOption::empty(), auth: OnceLock::new(), passwords, authorities, grounds }
     }
 
     pub fn set_bans(&self, bans: Option<Arc<BanIndex>>) {
         self.bans.store(bans);
     }
 
-    /// Takes the lines that the password file and the SCRAM file have now. It blocks for the disk.
+    /// Takes the lines that the password file and the SCRAM file have now, and the grounds of logins. It blocks for the
+    /// disk.
     pub fn set_file_lines(&self, auth: &AuthPlane) {
         self.passwords.update(self.auth.get_or_init(|| auth.clone()).file_lines());
+        // A node that has lost its listeners says nothing about the logins on other nodes.
+        if let Some(grounds) = auth.grounds() {
+            self.grounds.update(grounds);
+        }
+    }
+
+    /// Whether a setting that the login rests on was removed from all listeners.
+    fn has_lost_ground(&self, client: &ClientInfo) -> bool {
+        let is_retired = |ground| self.grounds.has(ground);
+        let has_none_left = || self.auth.get().is_some_and(|auth| !auth.has_listed_ground(client));
+        !self.grounds.is_empty()
+            && (grounds::of_proof(client.credentials.proof).is_some_and(is_retired)
+                || grounds::listed(client).any(is_retired) && has_none_left())
     }
 
     /// Takes the CAs that the listeners have now. It blocks for the disk.
@@ -85,9 +100,13 @@ impl Revocations {
         if remnant == Remnant::DelayedMessage && (user.is_some() || is_in_database || is_in_file()) {
             return None;
         }
+        // Like an old password, a setting that was replaced leaves the user its delayed messages.
+        if remnant != Remnant::DelayedMessage && self.has_lost_ground(client) {
+            return Some("the provider, key, issuer, audience or tenant_ca of this login was removed");
+        }
         let entry_of = |key: Key<'_>| self.accounts.snapshot().entry(&key.text()).cloned();
         let is_revoked = match client.credentials.proof {
-            Proof::None | Proof::Database(_) => false,
+            Proof::None | Proof::Database(_) | Proof::Provider(_) => false,
             Proof::User(hash) => {
                 let is_deleted = || entry_of(Key::User { tenant, name }).is_some();
                 // A node that is behind may not have the newest password yet.
@@ -157,6 +176,10 @@ impl Authorizer for Rights {
             }
             _ => self.revocations.of(client, remnant),
         }
+    }
+
+    fn objection_to_login(&self, client: &ClientInfo, listener: usize) -> Option<&'static str> {
+        self.revocations.auth.get()?.objection(client, listener)
     }
 
     fn is_current(&self, age: Duration) -> bool {

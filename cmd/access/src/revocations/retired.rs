@@ -1,4 +1,5 @@
-//! The lines that some files of this node once had, and have no longer. A line is a user's password, or a CA.
+//! The lines that some files of this node once had, and have no longer. A line is a user's password, a CA, or a
+//! [ground](crate::auth::grounds) of logins.
 //!
 //! The node saves the fingerprints of all lines that it has seen, so it also notices a change that was made while it
 //! was down. That file needs no checksum: a damaged fingerprint matches no login.
@@ -46,6 +47,10 @@ impl Retired {
 
     pub(super) fn has(&self, line: Fingerprint) -> bool {
         self.retired.load().contains(&line)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.retired.load().is_empty()
     }
 
     pub(super) fn update(&self, mut current: Vec<Fingerprint>) {

@@ -38,6 +38,15 @@ impl ConnectionTerms {
     }
 }
 
+impl Clients {
+    /// Why the listener of a connection no longer admits its login.
+    pub(crate) fn objection_to_login(&self, slot: Slot) -> Option<&'static str> {
+        let conn = self.conns.get(slot)?;
+        let listener = ConnectionTerms::of(conn, &self.settings).listener?;
+        self.authorizer.objection_to_login(conn.session.client()?, listener)
+    }
+}
+
 /// Something that has happened on a shard.
 #[derive(Clone, Copy, Debug)]
 pub enum Observed<'a> {

@@ -58,7 +58,7 @@ impl Site {
     }
 }
 
-fn reconfigure(broker: &Broker, old: &str, new: &str) {
+pub(super) fn reconfigure(broker: &Broker, old: &str, new: &str) {
     let path = broker.dir.join("node.toml");
     std::fs::write(&path, std::fs::read_to_string(&path).expect("a file").replace(old, new)).expect("a file");
     let line = broker.reload();
@@ -146,6 +146,14 @@ fn a_certificate_opens_only_the_tenant_of_its_ca() {
     assert_eq!(login(&of_acme), [Ok("acme/meter".into()), DENIED]);
     assert_eq!(login(&of_zenith), [DENIED, Ok("zenith/meter".into())]);
     assert_eq!(login(&of_nobody), [WRONG; 2]);
+    let [mut stays, mut goes] = [("a", &of_acme), ("z", &of_zenith)].map(|(host, identity)| {
+        let mut client = site.open(host, Some(identity));
+        client.login(&ConnectOptions::new(V5, "open")).expect("its CA is listed");
+        client
+    });
+    reconfigure(&site.broker, ", zenith = 'zenith'", "");
+    goes.expect_disconnect(Reason::NOT_AUTHORIZED);
+    stays.expect_silence();
     reconfigure(&site.broker, "tenant_ca", "#");
     assert_eq!(login(&of_acme), [DENIED; 2]);
 }

@@ -14,6 +14,7 @@ mod openssl;
 mod owners;
 mod password;
 mod reauthentication;
+mod removed_settings;
 mod revoked;
 mod rules;
 mod scram;

@@ -7,6 +7,7 @@ use super::{Jwt, TOKEN_BYTES_MAX, claims, keys, remote};
 use crate::auth::chain::{Answer, Attempt, Call, Provider};
 use crate::auth::config::{JwtConfig, TokenField};
 use crate::auth::error::LoadError;
+use bifro_core::credentials::Fingerprint;
 use bifro_core::plugin::Refusal;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -67,6 +68,11 @@ impl Issuers {
     /// Fetches of key sets that failed.
     pub(in crate::auth) fn failures(&self) -> u64 {
         self.tables.iter().map(|table| table.failures()).sum()
+    }
+
+    /// The [grounds](crate::auth::grounds) of all tables.
+    pub(in crate::auth) fn grounds(&self) -> impl Iterator<Item = Fingerprint> {
+        self.tables.iter().flat_map(|table| table.grounds())
     }
 
     fn first(&self) -> &Arc<Jwt> {

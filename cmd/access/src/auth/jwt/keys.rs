@@ -6,6 +6,7 @@ use crate::auth::error::LoadError;
 use crate::auth::source;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bifro_core::credentials::Fingerprint;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::Deserialize;
@@ -69,13 +70,15 @@ struct VerifyingKey {
     /// The only algorithm that its curve or its issuer permits.
     algorithm: Option<Algorithm>,
     key: DecodingKey,
+    fingerprint: Fingerprint,
 }
 
 impl VerifyingKey {
     /// # Errors
     /// Why the key would refuse every token.
     fn new(id: Option<String>, wanted: Option<Algorithm>, key: DecodingKey) -> Result<Self, &'static str> {
-        let key = Self { id, algorithm: signature::sole_algorithm(&key)?.or(wanted), key };
+        let fingerprint = signature::fingerprint(&key);
+        let key = Self { id, algorithm: signature::sole_algorithm(&key)?.or(wanted), key, fingerprint };
         wanted.is_none_or(|wanted| key.supports(wanted)).ok_or("has an alg that does not fit its type or curve")?;
         Ok(key)
     }
@@ -211,11 +214,24 @@ impl KeySet {
         self.keys.iter().any(|key| key.supports(algorithm))
     }
 
+    pub(super) fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> {
+        self.keys.iter().map(|key| key.fingerprint)
+    }
+
     /// Verifies a token's signature and returns its claims. Does not check times, issuer or audience.
     ///
     /// # Errors
     /// [`Unverified`].
     pub(super) fn verify(&self, token: &str, accepted: &[Algorithm]) -> Result<Claims, Unverified> {
+        self.verify_with_key(token, accepted).map(|(claims, _)| claims)
+    }
+
+    /// As [`Self::verify`]. Also returns the key that has verified the token.
+    pub(super) fn verify_with_key(
+        &self,
+        token: &str,
+        accepted: &[Algorithm],
+    ) -> Result<(Claims, Fingerprint), Unverified> {
         let header = header(token).ok_or(Unverified::Malformed)?;
         if header.crit.is_some() {
             return Err(Unverified::Malformed); // RFC 7515 section 4.1.11: none is understood.
@@ -238,7 +254,7 @@ impl KeySet {
                 continue;
             }
             match verified_claims(token, algorithm, &key.key) {
-                Some(claims) => return Ok(claims),
+                Some(claims) => return Ok((claims, key.fingerprint)),
                 None => failure = Unverified::Signature,
             }
         }

@@ -8,6 +8,7 @@
 
 mod claims;
 mod discovery;
+mod grounds;
 mod issuers;
 mod keys;
 pub mod oidc;
@@ -111,10 +112,12 @@ impl Jwt {
             call.explain(format!("there are no keys yet: {key} has not answered with a usable key set"));
             return Answer::Refused(Refusal::Unavailable);
         };
-        match keys.verify(token, &self.algorithms) {
-            Ok(claims) => match claims::to_grant(&self.config, &call.request, &claims, call.date()) {
+        match keys.verify_with_key(token, &self.algorithms) {
+            Ok((claims, key)) => match claims::to_grant(&self.config, &call.request, &claims, call.date()) {
                 Ok(mut grant) => {
+                    let grounds = self.grounds_of(&claims, key);
                     grant.attributes.push(Arc::new(Token::new(&self.config, claims)));
+                    grant.attributes.push(Arc::new(grounds));
                     return Answer::Granted(Box::new(grant));
                 }
                 Err(problem) => {

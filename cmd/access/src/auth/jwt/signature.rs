@@ -1,9 +1,10 @@
 //! Checks a token's signature with `ring`. `jsonwebtoken` only reads the keys: to check, it needs a second library of
 //! ciphers, or a provider that is set for the whole process.
 
+use bifro_core::credentials::Fingerprint;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
-use ring::{agreement, hmac};
+use ring::{agreement, digest, hmac};
 use x509_parser::prelude::FromDer;
 use x509_parser::public_key::RSAPublicKey;
 
@@ -27,6 +28,21 @@ pub(super) fn sole_algorithm(key: &DecodingKey) -> Result<Option<Algorithm>, &'s
             found.map(|(algorithm, _)| Some(algorithm)).ok_or("is not a key of the curve P-256 or P-384; use one")
         }
         _ => Ok(None),
+    }
+}
+
+/// It is the same whether the key comes from a PEM file or from a key set, and it does not reveal a secret.
+pub(super) fn fingerprint(key: &DecodingKey) -> Fingerprint {
+    let of = |bytes: &[u8]| {
+        let digits = Vec::from_iter(bytes.iter().copied().skip_while(|&byte| byte == 0));
+        Fingerprint::of(&[digest::digest(&digest::SHA256, &digits).as_ref()])
+    };
+    match (key.family(), key.kind()) {
+        (_, DecodingKeyKind::RsaModulusExponent { n, .. }) => of(n),
+        (AlgorithmFamily::Rsa, DecodingKeyKind::SecretOrDer(der)) => {
+            of(RSAPublicKey::from_der(der).map_or(&[], |(_, key)| key.modulus))
+        }
+        (_, DecodingKeyKind::SecretOrDer(bytes)) => of(bytes),
     }
 }
 

@@ -68,9 +68,15 @@ impl Authorities {
         file.certificates()?.into_iter().map(|der| Authority::read(file, der)).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Whether one of them has signed `certificate` itself, without an intermediate.
-    pub fn have_issued(&self, certificate: &X509Certificate<'_>) -> bool {
-        self.named(certificate.issuer().as_raw()).any(|authority| authority.has_issued(certificate))
+    /// The one that has signed `certificate` itself, without an intermediate.
+    pub fn issuer_of(&self, certificate: &X509Certificate<'_>) -> Option<Fingerprint> {
+        let issuer = self.named(certificate.issuer().as_raw()).find(|authority| authority.has_issued(certificate));
+        issuer.map(|authority| authority.fingerprint)
+    }
+
+    /// Tells each of them from all other CAs.
+    pub fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> {
+        self.0.iter().map(|authority| authority.fingerprint)
     }
 
     /// There can be several, because a CA may keep its name when it gets a new key.
