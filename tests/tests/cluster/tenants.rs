@@ -266,6 +266,7 @@ fn a_deletion_outlasts_the_node_that_began_it_and_the_next_owner_finds_nothing()
 fn rules_that_are_added_on_several_nodes_at_once_all_stay() {
     let nodes = three_nodes();
     let (api, acme) = (Api::of(&nodes[0]), json!({ "tenant": "acme" }));
+    api.ctl(&["tenants", "create", "acme"], 0);
     let rule = |n: usize| format!("deny publish user=meter-{n} #");
     std::thread::scope(|scope| {
         for (n, api) in nodes.iter().map(Api::of).cycle().take(9).enumerate() {

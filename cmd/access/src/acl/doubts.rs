@@ -1,13 +1,24 @@
-//! Finds rules that are valid but probably mistaken. A mistaken `deny` leaves access open, so they get a warning. They
-//! are not rejected, because any name or topic is legal.
+//! Finds rules that are valid but probably mistaken. A mistaken `deny` leaves access open, so they are refused.
+//! Any name or topic is legal, so the line [`LITERAL`] before a rule says that its text is meant. Stored rules are not
+//! checked.
 
 use super::index::{Names, has_placeholder};
 use super::pattern::is_placeholder;
 use crate::auth::notes::placeholders;
 
+/// It is a comment, so that release 0.5 can read the same rules.
+#[doc(hidden)]
+pub const LITERAL: &str = "# literal";
+
+/// Whether a line is [`LITERAL`].
+#[doc(hidden)]
+pub fn is_literal_mark(line: &str) -> bool {
+    line.trim() == LITERAL
+}
+
 /// Why a rule with these names (tenant, user, client) and this pattern may never apply.
 pub(super) fn doubt(names: Names<'_>, pattern: &str) -> Option<&'static str> {
-    let [_, user, _] = names;
+    let [tenant, user, _] = names;
     let names = || names.into_iter().flatten();
     let texts = || names().chain([pattern]);
     let is_invisible = |sign| matches!(sign, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
@@ -29,7 +40,7 @@ pub(super) fn doubt(names: Names<'_>, pattern: &str) -> Option<&'static str> {
         "it has an invisible character; type it again"
     } else if names().any(|name| name.contains(',') && !name.contains('=')) {
         "a comma counts as part of the name; write a rule for each"
-    } else if user.is_some_and(|user| user.matches('/').count() == 1) {
+    } else if tenant.is_none() && user.is_some_and(|user| user.matches('/').count() == 1) {
         "the login acme/alice matches `tenant=acme user=alice`"
     } else {
         return None;

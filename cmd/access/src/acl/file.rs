@@ -13,8 +13,9 @@
 //! Rules are indexed by name and by topic (`index.rs`), so that files with a section per tenant, user or device stay
 //! fast.
 
-use super::doubts::doubt;
+use super::doubts::{LITERAL, doubt, is_literal_mark};
 use super::index::{Names, RuleIndex};
+use super::pattern::{Relation, compare};
 use crate::auth::LoadError;
 use crate::auth::grant::PATTERN_LIMITS;
 use crate::auth::terms::{Matching, Terms, is_group};
@@ -31,7 +32,7 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 
 const RULES_MAX: usize = 100_000;
 
-/// Maximum number of warnings about one file.
+/// Maximum number of lines that one warning or refusal names.
 const WARNINGS_MAX: usize = 20;
 
 /// One rule of the file.
@@ -69,11 +70,12 @@ impl RuleFile {
     /// [`LoadError`], with file and line.
     pub(super) fn load(path: &Path) -> Result<Self, LoadError> {
         let mut file = Self::default();
-        for (number, line) in source::read_lines(path, FILE_BYTES_MAX)? {
+        let text = source::read_text(path, FILE_BYTES_MAX)?;
+        for (number, line) in source::entries(path, &text) {
             file.add(number, &line).map_err(|problem| LoadError::line(path, number, problem))?;
         }
-        for (line, why) in file.warnings() {
-            tracing::warn!("{}:{line}: {why}", path.display());
+        if let Some((line, problem)) = file.mistake(&Vec::from_iter(text.lines()), None) {
+            return Err(LoadError::line(path, line, problem));
         }
         Ok(file)
     }
@@ -88,12 +90,28 @@ impl RuleFile {
         Ok(())
     }
 
-    /// The first rules that are probably mistaken: their lines, and why.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = (usize, String)> {
-        let warning = |one: &FileRule| {
-            Some((one.line, format!("this rule may never apply: {}", doubt(one.names(), &one.rule.pattern)?)))
-        };
-        self.rules.iter().filter_map(warning).take(WARNINGS_MAX)
+    /// The first rule that is probably mistaken: its line, and why. `lines` are those that the rules were read from.
+    /// With `tenant`, the rules are for that tenant alone.
+    pub(super) fn mistake(&self, lines: &[impl AsRef<str>], tenant: Option<&str>) -> Option<(usize, String)> {
+        let is_marked = |one: &FileRule| one.line > 1 && is_literal_mark(lines[one.line - 2].as_ref());
+        let mut found = self.rules.iter().filter(|one| !is_marked(one)).filter_map(|one| {
+            let is_foreign = tenant.zip(one.tenant.as_deref()).is_some_and(|(own, named)| own != named);
+            let why = doubt(one.names(), &one.rule.pattern).or(is_foreign.then_some("it is for another tenant"))?;
+            Some((one.line, why))
+        });
+        let (line, why) = found.next()?;
+        let others = Vec::from_iter(found.take(WARNINGS_MAX).map(|(line, _)| line.to_string())).join(", ");
+        let others = if others.is_empty() { others } else { format!(". Further lines to check: {others}") };
+        let remedy = format!("If the text is meant as it is, put the line `{LITERAL}` before it");
+        Some((line, format!("this rule would not apply as intended: {why}. {remedy}{others}")))
+    }
+
+    /// The line of an earlier `deny` that leaves the `allow` in this line nothing to allow.
+    pub(super) fn deny_covering(&self, line: usize) -> Option<usize> {
+        let place = self.rules.binary_search_by_key(&line, |one| one.line).ok()?;
+        let allow = Some(&self.rules[place]).filter(|one| one.rule.effect == Effect::Allow)?;
+        let deny = self.rules[..place].iter().find(|one| one.rule.effect == Effect::Deny && one.covers(allow))?;
+        Some(deny.line)
     }
 
     /// The first rules that are for a tenant which `is_known` rejects: their lines, and the tenant.
@@ -161,6 +179,19 @@ impl FileRule {
 
     fn names(&self) -> Names<'_> {
         [self.tenant.as_deref(), self.user.as_deref(), self.client.as_deref()]
+    }
+
+    /// Whether this `deny` applies wherever `other` does.
+    fn covers(&self, other: &Self) -> bool {
+        let (pattern, of_other) = (&*self.rule.pattern, &*other.rule.pattern);
+        self.names().into_iter().zip(other.names()).all(|(own, named)| own.is_none() || own == named)
+            && self.peer.is_none_or(|network| other.peer.is_some_and(|inner| network.contains(&inner)))
+            && (self.rule.action.is_none() || self.rule.action == other.rule.action)
+            && (self.group.is_none() || self.group == other.group)
+            && match self.matching {
+                Matching::Exact => other.matching == Matching::Exact && pattern == of_other,
+                Matching::Filter | Matching::Dollar => compare(pattern, true, of_other) == Relation::Covers,
+            }
     }
 
     fn is_for(&self, client: &ClientInfo) -> bool {
@@ -252,6 +283,12 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
     Ok(parsed)
 }
 
+/// Whether a line is a rule that needs [`LITERAL`] before it.
+#[doc(hidden)]
+pub fn needs_literal_mark(line: &str) -> bool {
+    parse_rule(line).is_ok_and(|one| doubt(one.names(), &one.rule.pattern).is_some())
+}
+
 /// The words of a line, with quotes resolved.
 ///
 /// # Errors
@@ -312,6 +349,27 @@ mod tests {
         assert!(!is_in(one, "::2".parse().expect("valid")));
         for wrong in ["", "10.0.0.0/33", "10.0.0/8", "::/129", "10.0.0.0/", "10.0.0.0/-1"] {
             assert_eq!(parse_network(wrong), None, "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_deny_covers_only_an_allow_that_is_no_wider_in_any_way() {
+        for (deny, allow, is_covered) in [
+            ("all a/#", "publish user=ann a/%u", true),
+            ("all #", "subscribe $queue/jobs", true),
+            ("all peer=10.0.0.0/8 a", "all peer=10.1.0.0/16 a", true),
+            ("all peer=10.0.0.0/8 a", "all a", false),
+            ("all a/b", "all a/#", false),
+            ("all a/%u", "all a/%c", false),
+            ("publish a", "all a", false),
+            ("all user=ann a", "all a", false),
+            ("subscribe group=g a", "subscribe a", false),
+            ("subscribe eq #", "subscribe a/#", false),
+        ] {
+            let mut file = RuleFile::default();
+            file.add(1, &format!("deny {deny}")).expect("a rule");
+            file.add(2, &format!("allow {allow}")).expect("a rule");
+            assert_eq!(file.deny_covering(2), is_covered.then_some(1), "{deny} before {allow}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! The lists of rules that the management API keeps. They have the language of the rule file.
 
 use super::file::RuleFile;
+use bifro_api_types::Problem;
 use bifro_core::client::ClientInfo;
 use std::fmt;
 use std::sync::Arc;
@@ -32,11 +33,16 @@ impl RuleList {
         self.rules.len()
     }
 
-    /// Names the rules that are valid, but probably mistaken.
-    pub fn warnings(&self, tenant: &str) -> Vec<String> {
-        let why = "this rule may never apply: it is for another tenant";
-        let others = self.rules.strangers(|named| named == tenant).map(|(line, _)| (line, why.to_owned()));
-        self.rules.warnings().chain(others).map(|(line, why)| format!("line {line}: {why}")).collect()
+    /// Refuses rules that are valid, but probably mistaken.
+    pub fn check_meaning(&self, tenant: &str) -> Result<(), Problem> {
+        let mistake = self.rules.mistake(&self.lines, Some(tenant));
+        mistake.map_or(Ok(()), |(line, why)| Err(Problem::invalid("rules", format!("line {line}: {why}"))))
+    }
+
+    /// An earlier `deny` that leaves `allow`, a line of this list, nothing to allow.
+    pub fn deny_covering(&self, allow: &str) -> Option<&str> {
+        let line = self.rules.deny_covering(self.lines.iter().position(|line| line == allow)? + 1)?;
+        Some(self.lines[line - 1].trim())
     }
 
     pub(super) fn describe(&self, place: u32) -> String {

@@ -26,6 +26,10 @@ mod reserved;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use self::doubts::{LITERAL, is_literal_mark};
+#[doc(hidden)]
+pub use self::file::needs_literal_mark;
 pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
 
 use self::file::{FileRule, RuleFile};
@@ -142,6 +146,12 @@ impl AclAuthorizer {
             other => matches!(other, Decider::Reserved),
         };
         Prediction { verdict, precedes_login, needs_attributes: check.needs_attributes.is_some_and(Cell::into_inner) }
+    }
+
+    /// Whether `acl.file` is set. What no rule allows is denied then.
+    #[doc(hidden)]
+    pub const fn has_file(&self) -> bool {
+        self.file.is_some()
     }
 
     /// Warns of rules in the file that are for a tenant which `is_known` rejects.

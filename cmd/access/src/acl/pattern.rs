@@ -80,7 +80,7 @@ pub(super) fn are_met(
 }
 
 /// With `has_dollar`, a leading wildcard also matches `$` topics.
-fn compare(pattern: &str, has_dollar: bool, topic: &str) -> Relation {
+pub(super) fn compare(pattern: &str, has_dollar: bool, topic: &str) -> Relation {
     let topic = if has_dollar && pattern.starts_with(['+', '#']) { topic.trim_start_matches('$') } else { topic };
     let is_filter = topic.contains(['+', '#']);
     if !is_filter {

@@ -42,12 +42,16 @@ pub fn read_secret(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadError> 
 /// # Errors
 /// [`LoadError::File`].
 pub fn read_lines(path: &Path, bytes_max: usize) -> Result<Vec<(usize, String)>, LoadError> {
-    let text = read_text(path, bytes_max)?;
+    Ok(entries(path, &read_text(path, bytes_max)?))
+}
+
+/// The lines that [`read_lines`] returns for a file with this text.
+pub(crate) fn entries(path: &Path, text: &str) -> Vec<(usize, String)> {
     let lines = text.lines().enumerate().map(|(index, line)| (index + 1, line.trim()));
     let entries = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let lines: Vec<_> = entries.map(|(number, line)| (number, line.to_owned())).collect();
     if lines.is_empty() {
         tracing::warn!("{} has no entries, so it admits nobody and allows nothing", path.display());
     }
-    Ok(lines)
+    lines
 }

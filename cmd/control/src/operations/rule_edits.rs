@@ -2,22 +2,26 @@
 
 use super::Answer;
 use super::delayed_publishers::after_new_rules;
-use super::rules::key_of;
+use super::rules::{is_unknown, key_of, no_such_tenant};
 use crate::Control;
 use crate::accounts::{Writing, at_writer};
 use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::cells::Phase;
 use bifro_access::accounts::check_rules;
+use bifro_access::acl::is_literal_mark;
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
-use bifro_api_types::rules::{NewRules, RulesChanged};
+use bifro_api_types::rules::{NewRules, RuleScope, RulesChanged};
 use bifro_core::timing::api::LONG_CALL_TIMEOUT;
 use bifro_events::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// So many added rules are compared with the whole list. That takes time on the admin thread.
+const COMPARED_MAX: usize = 100;
 
 calls! { EditRules = "edit_rules" }
 
@@ -33,6 +37,9 @@ async fn edit(control: &Arc<Control>, who: Principal, rules: NewRules, edit: Edi
     let tenant = who.tenant(rules.tenant.clone())?;
     if rules.rules.is_empty() {
         return Err(Problem::invalid("rules", "give at least one rule"));
+    }
+    if matches!(edit, Edit::Add) && is_unknown(control, &who, &tenant).await {
+        return Err(no_such_tenant(&tenant));
     }
     let mut changed = at_writer(control, &tenant, EditRules { who, tenant: tenant.clone(), rules, edit }).await?;
     changed.warnings.extend(after_new_rules(control, &tenant).await);
@@ -65,19 +72,25 @@ impl Call for EditRules {
         let Self { who, tenant, rules: given, edit } = self;
         let key = key_of(&who, &tenant, given.scope, given.name.as_deref())?;
         let writing = Writing::begin(control, &tenant).await?;
-        let list = writing.snapshot.entry(&key.text()).and_then(|entry| entry.value()).unwrap_or_default();
-        let (list, warnings) = match edit {
+        let list: Option<Vec<String>> = writing.snapshot.entry(&key.text()).and_then(|entry| entry.value());
+        let list = match edit {
             Edit::Add => {
-                let warnings = check_rules(&given)?.warnings(&tenant);
-                let rules = added(list, &given.rules);
-                check_rules(&NewRules { rules: rules.clone(), ..given.clone() })?;
-                (Some(rules), warnings)
+                check_rules(&given)?.check_meaning(&tenant)?;
+                let is_closed = list.is_some()
+                    || writing.snapshot.summary(&tenant).shared_lists > 0
+                    || control.state().events.acl().has_file();
+                if !is_closed && given.scope != RuleScope::Platform {
+                    check_first(&given.rules)?;
+                }
+                let rules = added(list.unwrap_or_default(), &given.rules);
+                check_whole(&given, rules.clone())?;
+                Some(rules)
             }
-            Edit::Remove => (removed(list, &given.rules)?, Vec::new()),
+            Edit::Remove => removed(list.unwrap_or_default(), &given.rules)?,
         };
         let entry = writing.snapshot.stamp(key, &list, clock::now());
         let unanswered = writing.commit(vec![entry]).await?;
-        Ok(Some(RulesChanged { count: given.rules.len(), warnings, unanswered }))
+        Ok(Some(RulesChanged { count: given.rules.len(), warnings: Vec::new(), unanswered }))
     }
 }
 
@@ -94,10 +107,47 @@ fn is_rule(line: &str) -> bool {
     !line.trim().is_empty() && !line.trim_start().starts_with('#')
 }
 
+/// The first list denies all that it does not allow. Somebody who adds one `deny` does not mean that.
+fn check_first(new: &[String]) -> Result<(), Problem> {
+    let is_meant = |line: &String| is_rule(line) && (!is_deny(line) || words(line) == ["deny", "all", "#"]);
+    if new.iter().any(is_meant) {
+        return Ok(());
+    }
+    let detail = "as the first rules, these would deny all other topics too. To deny only what they name, use \
+                  --platform, or add 'allow all #' after them. To deny everything, add 'deny all #'";
+    Err(Problem::conflict(detail).at("rules"))
+}
+
+/// Checks the list `whole`, to which the rules of `given` were added.
+fn check_whole(given: &NewRules, whole: Vec<String>) -> Result<(), Problem> {
+    let whole = check_rules(&NewRules { rules: whole, ..given.clone() })?;
+    for allow in given.rules.iter().filter(|line| !is_deny(line)).take(COMPARED_MAX) {
+        if let Some(deny) = whole.deny_covering(allow) {
+            let remedy = "remove that rule first, or put both in order with `bifroctl rules set`";
+            let detail = format!("{allow:?} would have no effect, because {deny:?} comes before it: {remedy}");
+            return Err(Problem::conflict(detail).at("rules"));
+        }
+    }
+    Ok(())
+}
+
+/// Takes these lines out of a list. A mark goes with its rule.
+fn without(list: Vec<String>, lines: &[String]) -> Vec<String> {
+    let unwanted: HashSet<_> = lines.iter().filter(|line| !is_literal_mark(line)).map(|line| words(line)).collect();
+    let mut kept: Vec<String> = Vec::new();
+    for line in list {
+        if unwanted.contains(&words(&line)) {
+            kept.pop_if(|before| is_literal_mark(before));
+        } else {
+            kept.push(line);
+        }
+    }
+    kept
+}
+
 /// The first matching rule decides. So a new `deny` comes first, and a new `allow` overrides no earlier `deny`.
-fn added(mut list: Vec<String>, new: &[String]) -> Vec<String> {
-    let known: HashSet<_> = new.iter().map(|line| words(line)).collect();
-    list.retain(|line| !known.contains(&words(line)));
+fn added(list: Vec<String>, new: &[String]) -> Vec<String> {
+    let mut list = without(list, new);
     let place = if new.iter().any(|line| is_deny(line)) {
         0
     } else {
@@ -109,15 +159,14 @@ fn added(mut list: Vec<String>, new: &[String]) -> Vec<String> {
 }
 
 /// `None` deletes the list. A client without any list may do everything, so removing an `allow` must never do that.
-fn removed(mut list: Vec<String>, old: &[String]) -> Result<Option<Vec<String>>, Problem> {
+fn removed(list: Vec<String>, old: &[String]) -> Result<Option<Vec<String>>, Problem> {
     let present: HashSet<_> = list.iter().map(|line| words(line)).collect();
     if let Some(missing) = old.iter().find(|line| !present.contains(&words(line))) {
         let detail = format!("the list has no rule {missing:?}, so nothing was removed: `bifroctl rules` shows it");
         return Err(Problem::not_found(detail).at("rules"));
     }
-    let unwanted: HashSet<_> = old.iter().map(|line| words(line)).collect();
-    list.retain(|line| !unwanted.contains(&words(line)));
-    let is_needless = list.is_empty() && old.iter().all(|line| is_deny(line));
+    let list = without(list, old);
+    let is_needless = list.is_empty() && old.iter().all(|line| is_deny(line) || is_literal_mark(line));
     Ok((!is_needless).then_some(list))
 }
 
@@ -138,6 +187,7 @@ mod tests {
             ("allow all a;deny all #;# end", "allow all b", "allow all a;allow all b;deny all #;# end"),
             ("allow all #", "allow all a/b;deny all a/#", "allow all a/b;deny all a/#;allow all #"),
             ("allow all #;deny  all a", "deny all a", "deny all a;allow all #"),
+            ("# literal;deny all *", "# literal;deny all a/*", "# literal;deny all a/*;# literal;deny all *"),
         ] {
             assert_eq!(added(lines(list), &lines(new)), lines(expected), "{list} + {new}");
         }
@@ -148,6 +198,7 @@ mod tests {
         let left = |list, old| removed(lines(list), &lines(old)).map_err(|problem| problem.status);
         assert_eq!(left("deny all a;deny all b", "deny all  a"), Ok(Some(lines("deny all b"))));
         assert_eq!(left("deny all a", "deny all a"), Ok(None));
+        assert_eq!(left("# literal;deny all *", "deny all *"), Ok(None));
         assert_eq!(left("allow all a", "allow all a"), Ok(Some(Vec::new())));
         assert_eq!(left("deny all a", "deny all a;deny all b"), Err(404));
     }

@@ -6,6 +6,7 @@ use crate::Control;
 use crate::accounts::Writing;
 use crate::api_keys::Permissions;
 use crate::selector::ANY_TOPIC;
+use crate::tenants::screen;
 use crate::walk::PAGE_BYTES;
 use bifro_access::accounts::{Key, check_rules};
 use bifro_access::acl::Prediction;
@@ -57,13 +58,29 @@ pub(super) fn key_of<'a>(
     Ok(Key::Rules { tenant, scope, name: name.unwrap_or_default() })
 }
 
+/// Whether nothing in the cluster belongs to this name, so that it may be misspelt.
+pub(super) async fn is_unknown(control: &Arc<Control>, who: &Principal, tenant: &str) -> bool {
+    let is_known =
+        who.tenant.is_some() || control.knows_tenant(tenant) || screen::has_usage(&control.accounts.snapshot(), tenant);
+    !is_known && !super::tenants::exists(control, tenant).await
+}
+
+pub(super) fn no_such_tenant(tenant: &str) -> Problem {
+    let detail = format!("there is no tenant {tenant:?}: correct the name, or run `bifroctl tenants create` first");
+    Problem::not_found(detail).at("tenant")
+}
+
 pub async fn set_rules(control: Arc<Control>, who: Principal, new: NewRules) -> Answer<RulesChanged> {
     let tenant = &who.tenant(new.tenant.clone())?;
     let (key, list) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
-    let (count, mut warnings) = (list.len(), list.warnings(tenant));
-    if who.tenant.is_none() && !control.knows_tenant(tenant) {
-        warnings
-            .push(format!("the tenant {tenant:?} has no settings, users or clients on this node; check its spelling"));
+    list.check_meaning(tenant)?;
+    let (count, mut warnings) = (list.len(), Vec::new());
+    if is_unknown(&control, &who, tenant).await {
+        // Where nobody creates tenants, their rules must be there before their first login.
+        if screen::are_all_created(&control) {
+            return Err(no_such_tenant(tenant));
+        }
+        warnings.push(format!("the tenant {tenant:?} has no settings, users or clients; check its spelling"));
     }
     let writing = Writing::begin(&control, tenant).await?;
     let entry = writing.snapshot.stamp(key, &new.rules, clock::now());

@@ -236,7 +236,7 @@ async fn change(control: &Arc<Control>, tenant: &str, changes: Overrides) -> Ans
 }
 
 /// Whether anything belongs to this name.
-async fn exists(control: &Arc<Control>, tenant: &str) -> bool {
+pub(super) async fn exists(control: &Arc<Control>, tenant: &str) -> bool {
     control.local.policies.knows(tenant)
         || control.accounts.snapshot().summary(tenant).has_any()
         || control.directory.keys(|keys| !keys.ids_of(tenant).is_empty())

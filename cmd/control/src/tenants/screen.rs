@@ -44,13 +44,24 @@ impl UnknownTenants {
     }
 }
 
+/// Whether a tenant has had clients on any node.
+pub(crate) fn has_usage(accounts: &Snapshot, tenant: &str) -> bool {
+    accounts.below(&Key::Total { tenant, node: "" }.text(), "").next().is_some()
+}
+
+/// Whether operators use `bifroctl tenants create` here, and no tenant comes from its logins.
+pub(crate) fn are_all_created(control: &Arc<Control>) -> bool {
+    !control.admits_unknown_tenants
+        && control.local.policies.has_created()
+        && !UnknownTenants::new(control.clone()).has_implicit(&control.accounts.snapshot())
+}
+
 impl TenantScreen for UnknownTenants {
     fn objection(&self, tenant: &str) -> Option<String> {
         let accounts = self.control.accounts.snapshot();
         // The registry also keeps the names of deleted tenants.
         let is_met = accounts.gone_at(tenant) == 0 && self.control.local.registry.find(tenant).is_some();
-        let has_usage = || accounts.below(&Key::Total { tenant, node: "" }.text(), "").next().is_some();
-        if is_met || self.control.is_set_up(tenant) || has_usage() || !self.are_refused(&accounts) {
+        if is_met || self.control.is_set_up(tenant) || has_usage(&accounts, tenant) || !self.are_refused(&accounts) {
             return None;
         }
         Some(format!(

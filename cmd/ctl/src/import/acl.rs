@@ -5,6 +5,7 @@
 
 use super::conf::split_word;
 use super::report::{Location, Report, read_lines};
+use bifro_access::acl::{LITERAL, needs_literal_mark};
 use bifro_access::auth::LoadError;
 use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_mqtt::topic::{check_filter, filter_covers};
@@ -198,7 +199,12 @@ fn line(permission: Permission, user: Option<&str>, filter: &str) -> String {
         Permission::ReadWrite => "allow all",
     };
     let condition = user.map_or_default(|user| format!(" user={}", quote(user)));
-    format!("{verdict}{condition} {}\n", quote(filter))
+    marked(format!("{verdict}{condition} {}", quote(filter))).map(|line| line + "\n").collect()
+}
+
+/// A rule, after the mark that it needs if it looks like a mistake. mosquitto has taken its text literally too.
+pub(super) fn marked(rule: String) -> impl Iterator<Item = String> {
+    needs_literal_mark(&rule).then(|| LITERAL.to_owned()).into_iter().chain([rule])
 }
 
 pub(super) fn quote(word: &str) -> String {

@@ -154,10 +154,10 @@ fn import(shell: &mut Shell<'_, '_>, tenant: Option<&str>, file: &Path) -> Done 
         let List { tenant: named, scope, name, rules, .. } =
             serde_json::from_str(&line).map_err(|error| refuse(error.to_string()))?;
         let list = NewRules { tenant: tenant.map(str::to_owned).or(named).or(own.clone()), scope, name, rules };
-        let parsed = check_rules(&list)
+        let owner = list.tenant.as_deref().unwrap_or(bifro_core::tenant::DEFAULT_TENANT);
+        check_rules(&list)
+            .and_then(|parsed| parsed.check_meaning(owner))
             .map_err(|problem| refuse(format!("{}: {}", problem.field.unwrap_or_default(), problem.detail)))?;
-        let warnings = parsed.warnings(list.tenant.as_deref().unwrap_or(bifro_core::tenant::DEFAULT_TENANT));
-        warnings.iter().for_each(|warning| shell.note(&here(warning)));
         if own.is_some() && list.tenant != own {
             return Err(refuse("this list is for another tenant than the key: name yours with --tenant".to_owned()));
         } else if let Some(first) = lines.insert((list.tenant.clone(), scope as u8, list.name.clone()), number) {

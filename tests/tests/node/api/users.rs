@@ -182,7 +182,7 @@ fn rules_are_checked_in_order_and_apply_to_connected_clients() {
     api.ctl(&["access", "check", "subscribe", "d/a", "--tenant", "acme", "--user", "d"], 0);
     api.ctl(&["access", "check", "subscribe", "d/a", "--tenant", "acme", "--user", "e"], 4);
     assert!(api.ctl(&["rules", "set", "allow all a", "allow b"], 1).contains("line 2"));
-    assert!(api.ctl(&["rules", "set", "deny all user=ann", "--tenant", "x", "--json"], 0).contains("may never apply"));
+    assert!(api.ctl(&["rules", "set", "deny all user=ann", "--tenant", "acme"], 1).contains("last word"));
 
     let (file, exported) =
         (broker.dir.join("rules").display().to_string(), api.ctl(&["rules", "--tenant", "acme", "--json"], 0));

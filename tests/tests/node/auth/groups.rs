@@ -43,6 +43,7 @@ fn a_check_gives_the_answer_that_a_client_gets() {
         "deny subscribe group=back #",
         "allow subscribe group=+ shared",
         "allow subscribe dollar +/state",
+        "# literal",
         "allow subscribe ${tenant}/a",
         "allow publish d/${cert_common_name}",
     ]);

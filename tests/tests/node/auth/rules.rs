@@ -1,4 +1,4 @@
-//! Claims, certificates and `eq` in access rules, whom a rule does not concern, and warnings of mistaken rules.
+//! Claims, certificates and `eq` in access rules, whom a rule does not concern, and mistaken rules.
 
 use super::access::{may_publish, may_subscribe};
 use super::admitted;
@@ -151,20 +151,36 @@ fn a_customer_gets_no_rights_by_choosing_a_name() {
 }
 
 #[test]
-fn a_misspelt_tenant_and_a_wildcard_in_a_name_get_a_warning() {
-    let broker = start("deny all tenant=acme #\ndeny all tenant=acne #\ndeny all user=guest* #");
-    for (place, why) in [("acl:2", "spelling"), ("acl:3", "without wildcards")] {
-        broker.wait_for_log(why, |line| line.contains(place) && line.contains(why));
-    }
+fn a_rule_that_looks_like_a_mistake_is_refused_unless_it_is_marked() {
+    let broker = start("deny all tenant=acme #\ndeny all tenant=acne #\n# literal\ndeny all user=guest* #");
+    broker.wait_for_log("the tenant", |line| line.contains("acl:2") && line.contains("spelling"));
     assert!(!broker.log_lines().iter().any(|line| line.contains("acl:1")));
-    for (tenant, rule, expected) in [
-        ("acme", "deny all tenant=acme #", "[]"),
-        ("acne", "deny all #", "spelling"),
-        ("acme", "deny all tenant=acne #", "another tenant"),
-        ("acme", "deny all user=guest* #", "without wildcards"),
-    ] {
-        let answer =
-            Api::of(&broker).ok("PUT /rules", &json!({ "tenant": tenant, "scope": "platform", "rules": [rule] }));
-        assert!(answer["warnings"].to_string().contains(expected), "{answer}");
+    std::fs::write(broker.dir.join("acl"), "allow all a\ndeny all user=guest* #\ndeny all b/*").expect("a file");
+    let refusal = broker.reload();
+    assert!(["reload refused", "acl:2", "# literal", "to check: 3"].iter().all(|it| refusal.contains(it)), "{refusal}");
+    let api = Api::of(&broker);
+    for (rule, why) in [("deny all tenant=acne #", "another tenant"), ("deny all user=guest* #", "without wildcards")] {
+        for command in ["set", "add"] {
+            assert!(api.ctl(&["rules", command, "--tenant", "acme", rule], 1).contains(why), "{command} {rule}");
+            api.ctl(&["rules", command, "--tenant", "acme", "# literal", rule], 0);
+        }
     }
+}
+
+#[test]
+fn rules_are_refused_for_a_misspelt_tenant_and_where_they_would_not_do_what_they_say() {
+    let broker = Broker::start(1, "");
+    let api = Api::of(&broker);
+    let call = |operation, tenant: &str, rules: &[&str]| {
+        api.call(operation, &json!({ "tenant": tenant, "scope": "tenant", "rules": rules })).0
+    };
+    assert_eq!(call("POST /rules/add", "acne", &["allow all a"]), 404);
+    assert_eq!(call("PUT /rules", "of-tokens", &["allow all a"]), 200);
+    api.ctl(&["tenants", "create", "acme"], 0);
+    assert_eq!(call("PUT /rules", "acne", &["allow all a"]), 404);
+    assert_eq!(call("POST /rules/add", "acme", &["deny all a/#"]), 409);
+    assert_eq!(call("POST /rules/add", "acme", &["deny all a/#", "allow all b"]), 200);
+    assert_eq!(call("POST /rules/add", "acme", &["allow publish a/b"]), 409);
+    assert_eq!(call("POST /rules/add", "acme", &["allow publish +/b"]), 200);
+    assert_eq!(call("POST /rules/add", "acme", &["deny all c"]), 200);
 }

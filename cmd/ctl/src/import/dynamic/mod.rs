@@ -184,7 +184,7 @@ impl<'t> Translation<'t> {
     fn closed_rules(&mut self, sequence: &[&str], condition: &str, closing: &str, at: &Location) -> Vec<String> {
         let lists = [&self.rules_of(sequence), &Rules::of_defaults(self.document.defaults, at)];
         let mut lines = Rules::chain(&lists, self.report).render(condition);
-        lines.push(format!("deny all {closing}#"));
+        lines.extend(super::acl::marked(format!("deny all {closing}#")));
         lines
     }
 

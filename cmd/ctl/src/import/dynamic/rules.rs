@@ -250,7 +250,11 @@ impl Rules {
             let group = entry.group.as_ref().map_or_default(|group| format!("group={} ", quote(group)));
             format!("{effect} {action} {condition}{group}{}", quote(&entry.filter))
         };
-        publish.chain(self.subscribe.iter().map(|entry| ("subscribe", entry))).map(line).collect()
+        publish
+            .chain(self.subscribe.iter().map(|entry| ("subscribe", entry)))
+            .map(line)
+            .flat_map(crate::import::acl::marked)
+            .collect()
     }
 }
 
