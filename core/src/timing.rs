@@ -62,7 +62,7 @@ pub const REATTACH_WITHIN: Duration = Duration::from_secs(5);
 /// The default of `cluster.connection_grace_s`. It outlasts a live migration, and is short beside a usual keep-alive.
 pub const CONNECTION_GRACE: Duration = Duration::from_secs(10);
 
-/// A node that was absent lets packets and sessions wait this long at most, until it knows what it has missed.
+/// A node that was absent lets packets wait this long at most, until it knows what it has missed.
 pub const CATCH_UP_AWAITED_MAX: Duration = Duration::from_secs(3);
 
 /// A node that has been synced for this long has surely registered the client ids of all its connections.
@@ -241,7 +241,6 @@ const _: () = {
         "the last lease of a replaced leader is over by then"
     );
     assert!(PRESENCE_WAIT_MAX.as_millis() < REATTACH_WITHIN.as_millis(), "an owner detaches before it counts as lost");
-    assert!(CATCH_UP_AWAITED_MAX.as_millis() < REATTACH_WITHIN.as_millis(), "an owner reattaches in time");
     assert!(LINK_LAPSE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
     assert!(LINK_LAPSE.as_millis() < RETAIN_NODE_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
     assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");

@@ -151,9 +151,8 @@ impl Broker {
             self.clients.resumable.append(&mut self.stale.waiting);
         }
         for _ in 0..REATTACHED_PER_TURN {
-            let is_current = |age| {
-                age >= CATCH_UP_AWAITED_MAX || self.clients.authorizer.is_current(age) && !self.revocation.is_scanning()
-            };
+            // This wait has no limit. A node that is cut off counts as current, and any other is fetching the rights.
+            let is_current = |age| self.clients.authorizer.is_current(age) && !self.revocation.is_scanning();
             let Some((_, conn)) = self.stale.unattached.pop_front_if(|(since, _)| is_current(now.since(*since))) else {
                 return;
             };

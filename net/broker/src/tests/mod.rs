@@ -15,6 +15,7 @@ mod overload;
 mod pace;
 mod progress;
 mod retained;
+mod rights;
 mod shards;
 mod urgent;
 
