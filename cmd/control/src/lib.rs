@@ -222,9 +222,7 @@ impl Control {
     /// Puts bans and observers in force, and starts the background tasks. Call it before clients are admitted.
     pub async fn start(self: Arc<Self>, process: Process) {
         spawn(rehash::replace_weak_hashes(self.clone(), process.auth.weak_logins()));
-        if !self.admits_unknown_tenants {
-            process.auth.screen_tenants(Box::new(UnknownTenants::new(self.clone())));
-        }
+        process.auth.screen_tenants(Box::new(UnknownTenants::new(self.clone())));
         self.local.start(process);
         if let Some(webhooks) = &self.webhooks {
             authorization::start(webhooks).await;
@@ -290,7 +288,7 @@ impl Control {
     /// Warns of plans, and of tenants in `acl.file`, that may be misspelt.
     pub fn warn_of_unknown_names(&self) {
         for plan in self.local.policies.missing_plans() {
-            tracing::warn!("there is no plan {plan:?}, so its quotas do not apply: see `bifroctl plans`");
+            tracing::warn!("there is no plan {plan:?}, so its tenants admit no clients: see `bifroctl plans`");
         }
         self.state().events.acl().warn_of_tenants(|tenant| self.knows_tenant(tenant));
     }

@@ -156,7 +156,7 @@ impl Call {
     }
 
     fn objection_to_tenant(&self, grant: &Grant) -> Option<String> {
-        self.tenancy.as_ref()?.screen.get()?.objection(grant.tenant.as_deref()?)
+        self.tenancy.as_ref()?.screen.get()?.objection(grant.tenant.as_deref().unwrap_or(DEFAULT_TENANT))
     }
 
     /// How many places it takes in a queue.

@@ -179,6 +179,13 @@ impl Policies {
         named.filter(|plan| !plan.is_empty() && !layers.plans.contains_key(*plan)).map(str::to_owned).collect()
     }
 
+    /// The plan of a tenant, unless it has none or that plan exists.
+    pub(crate) fn missing_plan_of(&self, tenant: &str) -> Option<String> {
+        let layers = self.read();
+        let plan = layers.plan_of(tenant);
+        (!plan.is_empty() && !layers.plans.contains_key(plan)).then(|| plan.to_owned())
+    }
+
     /// The plan of a tenant, if it has one.
     pub(crate) fn plan_of(&self, tenant: &str) -> Option<String> {
         Some(self.read().plan_of(tenant).to_owned()).filter(|plan| !plan.is_empty())
@@ -223,7 +230,19 @@ impl Policies {
 
     /// Checks what `admin.tenants_url` gives for a tenant.
     pub(crate) fn check_fetched(&self, tenant: &str, overrides: &Overrides) -> Result<(), InvalidSetting> {
-        check(&self.read().file.policy(tenant).0, overrides.clone())
+        let layers = self.read();
+        let (below, set) = (layers.file.policy(tenant).0, layers.set.get(tenant));
+        check(&below, overrides.clone())?;
+        // The plan or the API may give a key the partner that it needs.
+        let plan = set.into_iter().chain([overrides]).find_map(|layer| layer.get("plan")?.as_str());
+        let planned = layers.plans.get(plan.unwrap_or(&below.plan));
+        let mut all = planned.cloned().unwrap_or_default();
+        all.extend(overrides.clone());
+        all.extend(set.cloned().unwrap_or_default());
+        let known = values(&below, &QuotaLimits::default());
+        all.retain(|key, _| known.contains_key(key));
+        let conflict = check_effects(&below, &all).err();
+        conflict.filter(|(key, _)| overrides.contains_key(key)).map_or(Ok(()), Err)
     }
 
     /// Checks all that the API would have set for a tenant.
@@ -401,6 +420,16 @@ mod tests {
         policies.set_plan(FORMER_DEFAULTS, overrides(&json!({ "delayed_publish": false })), &registry);
         assert!(policies.policy("b").0.delayed_publish);
         assert_eq!(policies.plans(), BTreeMap::new());
+    }
+
+    #[test]
+    fn a_fetched_value_without_effect_is_refused() {
+        let policies = policies();
+        let (registry, fetched) =
+            (TenantRegistry::new(policies.clone()), overrides(&json!({ "redirect_permanently": true })));
+        assert_eq!(policies.check_fetched("a", &fetched).expect_err("it has no effect").0, "redirect_permanently");
+        policies.set("a", overrides(&json!({ "redirect_to": "other:1883" })), &registry);
+        assert_eq!(policies.check_fetched("a", &fetched), Ok(()));
     }
 
     #[test]

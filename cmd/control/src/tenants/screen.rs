@@ -5,6 +5,8 @@
 //!
 //! - An operator has created a tenant, or has given one rules.
 //! - No tenant exists only through its logins.
+//!
+//! A tenant whose plan does not exist would have no quotas either, so its logins are refused too.
 
 use crate::{Control, lock};
 use bifro_access::accounts::{Key, Snapshot};
@@ -58,6 +60,15 @@ pub(crate) fn are_all_created(control: &Arc<Control>) -> bool {
 
 impl TenantScreen for UnknownTenants {
     fn objection(&self, tenant: &str) -> Option<String> {
+        if let Some(plan) = self.control.local.policies.missing_plan_of(tenant) {
+            return Some(format!(
+                "the tenant {tenant:?} has the plan {plan:?}, which does not exist: correct the name, or run \
+                 `bifroctl plans set`"
+            ));
+        }
+        if self.control.admits_unknown_tenants || tenant == DEFAULT_TENANT {
+            return None;
+        }
         let accounts = self.control.accounts.snapshot();
         // The registry also keeps the names of deleted tenants.
         let is_met = accounts.gone_at(tenant) == 0 && self.control.local.registry.find(tenant).is_some();

@@ -72,7 +72,7 @@ pub(super) fn warn_if_missing(shell: &mut Shell<'_, '_>, tenant: &str) -> Done {
     };
     let plans = shell.call(route::ListPlans, Paged(Nothing {}, Paging { limit: Some(LIMIT_MAX), cursor: None }))?;
     if plans.next_cursor.is_none() && plans.items.iter().all(|known| known.name != plan) {
-        shell.note(&format!("the tenant's plan {plan:?} does not exist here: make it with `bifroctl plans set`"));
+        shell.note(&format!("the tenant admits no clients until you make its plan {plan:?} with `bifroctl plans set`"));
     }
     Ok(())
 }

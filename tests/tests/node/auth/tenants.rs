@@ -107,3 +107,13 @@ fn each_tenant_has_its_own_settings_and_metrics() {
         assert!(page.contains(&label), "no {label} in\n{page}");
     }
 }
+
+#[test]
+fn a_tenant_admits_nobody_while_its_plan_does_not_exist() {
+    let broker = Broker::start(1, "[tenant_defaults]\nplan = 'small'");
+    let refusal = || super::login(broker.tcp(), Version::V5, "c", None).err();
+    assert_eq!(refusal(), Some(Reason::NOT_AUTHORIZED));
+    broker.wait_for_log("the remedy", |line| line.contains("small") && line.contains("plans set"));
+    bifro_tests::api::Api::of(&broker).ctl(&["plans", "set", "small", "maximum_qos=1"], 0);
+    assert_eq!(refusal(), None);
+}
