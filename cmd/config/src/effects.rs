@@ -68,11 +68,10 @@ fn check_providers(report: &mut Report<'_>) {
         let problem = format!("checks no client: add \"{name}\" to the key auth of a listener, or remove this table");
         report.refuse(is_idle, "auth", name, &problem);
     }
-    let issuers = auth.jwt_issuer.iter().enumerate().map(|(at, jwt)| (format!("auth.jwt_issuer[{at}]"), jwt));
-    for (table, jwt) in auth.jwt.iter().map(|jwt| ("auth.jwt".to_owned(), jwt)).chain(issuers) {
+    for jwt in auth.jwt_tables() {
         let fetches_nothing = jwt.jwks_url.is_none() && jwt.issuer_url.is_none();
         for (key, is_set) in [("ca_file", jwt.ca_file.is_some()), ("proxy_url", jwt.proxy_url.is_some())] {
-            report.need(is_set && fetches_nothing, &table, key, "jwks_url or issuer_url");
+            report.need(is_set && fetches_nothing, &jwt.name(), key, "jwks_url or issuer_url");
         }
     }
 }

@@ -129,8 +129,17 @@ impl Loaded {
     /// # Errors
     /// The file cannot be read, or anything in it or in a variable is wrong.
     pub fn load_with(source: Source, environment: &Environment) -> Result<Self, ConfigErrors> {
+        Self::load_leniently(source, environment).and_then(Self::unless_broken)
+    }
+
+    /// As [`Self::load_with`]. But if the values can be read, it returns them together with the rules that they break.
+    ///
+    /// # Errors
+    /// The values cannot be read.
+    #[doc(hidden)]
+    pub fn load_leniently(source: Source, environment: &Environment) -> Result<(Self, Vec<ConfigError>), ConfigErrors> {
         let Source::File(path) = source else {
-            return Self::parse_with("", source, environment);
+            return Self::parse_leniently("", source, environment);
         };
         let path = resolve(Path::new(""), &path);
         let text = read_text(&path, FILE_BYTES_MAX).map_err(|FileFault { path, line, problem }| ConfigError {
@@ -139,7 +148,7 @@ impl Loaded {
             key: String::new(),
             problem,
         })?;
-        Self::parse_with(&text, Source::File(path), environment)
+        Self::parse_leniently(&text, Source::File(path), environment)
     }
 
     /// Reads the configuration once more from where this one came, with the same flags.
@@ -166,6 +175,18 @@ impl Loaded {
     }
 
     fn parse_with(text: &str, source: Source, environment: &Environment) -> Result<Self, ConfigErrors> {
+        Self::parse_leniently(text, source, environment).and_then(Self::unless_broken)
+    }
+
+    fn unless_broken((loaded, broken): (Self, Vec<ConfigError>)) -> Result<Self, ConfigErrors> {
+        if broken.is_empty() { Ok(loaded) } else { Err(ConfigErrors(broken)) }
+    }
+
+    fn parse_leniently(
+        text: &str,
+        source: Source,
+        environment: &Environment,
+    ) -> Result<(Self, Vec<ConfigError>), ConfigErrors> {
         let mut document = Document::parse_with(&source.to_string(), text, environment.overrides()?)?;
         let mut wrong = document.unknown_tables(&TABLES);
         wrong.extend(bounds::check(&document));
@@ -201,10 +222,9 @@ impl Loaded {
         };
         if !broken.is_empty() {
             broken.extend(effects::check(&loaded));
-            return Err(ConfigErrors(broken));
         }
         loaded.resolve_paths();
-        Ok(loaded)
+        Ok((loaded, broken))
     }
 
     /// Checks that no setting leaves another one without effect. A start and a reload need that.

@@ -395,7 +395,8 @@ impl AuthConfig {
     }
 
     /// `[auth.jwt]` and every `[[auth.jwt_issuer]]`, each knowing its name.
-    pub(super) fn jwt_tables(&self) -> Vec<JwtConfig> {
+    #[doc(hidden)]
+    pub fn jwt_tables(&self) -> Vec<JwtConfig> {
         let listed = self.jwt_issuer.iter().enumerate();
         let listed = listed.map(|(index, table)| JwtConfig { index: Some(index), ..table.clone() });
         self.jwt.iter().cloned().chain(listed).collect()

@@ -6,6 +6,7 @@
 
 use super::delayed_walk::{Place, READ_AT_ONCE, Step};
 use crate::Control;
+use crate::cluster::upgrade::older_members;
 use crate::tasks::spawn;
 use bifro_access::directory::Record;
 use bifro_access::directory::bans::{BanIndex, in_force};
@@ -13,7 +14,6 @@ use bifro_broker::Bans;
 use bifro_connect::API_CLIENT_ID;
 use bifro_core::delayed::{DelayedMessage, DelayedSelection, WaitingMessage};
 use bifro_core::plugin::{Action, Authorizer, Manner};
-use bifro_core::version::FeatureLevel;
 use bifro_events::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -104,7 +104,7 @@ impl fmt::Display for Tally {
 /// Counts or cancels messages in one tenant, or in all. Returns `None` if there are surely none, or if some nodes
 /// cannot search for them.
 async fn search(control: &Arc<Control>, only: Option<&str>, publishers: Publishers, cancels: bool) -> Option<Tally> {
-    if control.peers.level() < FeatureLevel::V0_6 {
+    if older_members(control).is_some() {
         return None;
     }
     let (control, is_for_all) = (control.clone(), only.is_none());

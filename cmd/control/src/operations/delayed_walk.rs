@@ -7,6 +7,7 @@ use super::entries::owner_of;
 use super::{Answer, blobs};
 use crate::Control;
 use crate::calls::Call;
+use crate::cluster::upgrade::older_members;
 use crate::local::Local;
 use crate::tasks::join_all;
 use crate::walk::{PAGE_BYTES, PAGE_TIME, RETRY_PAUSE, no_leader};
@@ -22,7 +23,6 @@ use bifro_core::ids::RangeIdx;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, SHARD_TIMEOUT, WORK_TIMEOUT};
-use bifro_core::version::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -205,7 +205,7 @@ impl Step {
         let Some(own) = survey(&control.local, "").await?.into_iter().find(|shard| shard.can_delay) else {
             return Ok(Found::default());
         };
-        if self.publishers.is_some() && control.peers.level() < FeatureLevel::V0_6 {
+        if self.publishers.is_some() && older_members(control).is_some() {
             return Err(Problem::conflict("this needs release 0.6 on all nodes: select by `filter`").at("user"));
         }
         control.local.shards.pace().await;

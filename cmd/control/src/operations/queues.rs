@@ -2,6 +2,7 @@
 
 use super::Answer;
 use crate::api_keys::Permissions;
+use crate::cluster::upgrade::older_members;
 use crate::queues::catalog::{BY_API, Catalog, withdrawal};
 use crate::queues::status::{self, Status, Survey, survey, survey_whole};
 use crate::queues::{self, Arrival, QueueKey, Queues, change, relayout};
@@ -15,7 +16,6 @@ use bifro_config::queues::{Definition, check_queue_name};
 use bifro_connect::ConfigError;
 use bifro_core::jobs::NEEDS_MAXIMUM_QOS_1;
 use bifro_core::queue::{LogKind, PartitionOp, PartitionOutcome, QueueSelector};
-use bifro_core::version::FeatureLevel;
 use bifro_events::clock;
 use std::sync::Arc;
 
@@ -177,7 +177,7 @@ pub(super) async fn declare(
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
     let names_order = matches!(&definition, Definition::Queue(config) if config.keep_order.is_some());
-    if names_order && control.peers.level() < FeatureLevel::V0_6 {
+    if names_order && older_members(control).is_some() {
         return Err(Problem::conflict("this key needs release 0.6 on all nodes").at("keep_order"));
     }
     if control.queues.admits_no_worker(&key.tenant, &definition) {

@@ -67,13 +67,16 @@ impl DoctorArgs {
         let installed = INSTALLED.iter().map(PathBuf::from).find(|file| self.config.is_none() && file.exists());
         let environment = if installed.is_some() { environment_of_unit() } else { Environment::of_process() };
         let source = self.config.clone().or_else(|| installed.clone()).map_or(Source::Defaults, Source::File);
-        let loaded = match Loaded::load_with(source, &environment) {
+        let loaded = match Loaded::load_with(source.clone(), &environment) {
             Ok(loaded) => loaded,
             Err(errors) => {
                 let failures = errors.0.iter().map(|error| ("configuration", Verdict::Fail(error.to_string())));
                 // A file of the last release often has a removed key.
-                let defaults = Loaded::load(Source::Defaults).expect("the defaults are valid");
-                return failures.chain(self.examine_cluster(&defaults, None)).collect();
+                let readable = match Loaded::load_leniently(source, &environment) {
+                    Ok((loaded, _)) => loaded,
+                    Err(_) => Loaded::load(Source::Defaults).expect("the defaults are valid"),
+                };
+                return failures.chain(self.examine_cluster(&readable, None)).collect();
             }
         };
         if let Some(Err(error)) = installed.map(|_| directory::become_owner(Path::new(&loaded.config.node.data_dir))) {

@@ -197,7 +197,7 @@ impl Cluster<'_> {
     /// A node of 0.5 does not show what is in tokens, or which clients have rows.
     fn check_logins(&mut self) {
         let auth = &self.loaded.auth;
-        if auth.jwt.iter().chain(&auth.jwt_issuer).any(|jwt| jwt.audience.is_empty()) {
+        if auth.jwt_tables().iter().any(|jwt| jwt.audience.is_empty()) {
             let text = "a token with the claim aud would be refused: if yours have it, list its value in audience";
             self.report.push(("logins", Verdict::Warn(text.to_owned())));
         }

@@ -163,3 +163,15 @@ fn a_node_of_the_previous_release_is_asked_what_an_upgrade_would_refuse() {
     assert_line(&report, "FAIL  worker", "\"broad\" of \"default\" would be denied");
     assert_eq!(report.matches("FAIL  worker").count(), 2, "{report}");
 }
+
+#[test]
+fn a_removed_key_hides_no_warning_about_logins() {
+    let broker = Broker::start(1, "");
+    let file = broker.dir.join("old.toml");
+    std::fs::write(&file, "[admin]\nmetrics_need_key = true\n[auth.jwt]\nsecret_file = 'key'").expect("a file");
+    let mut bifroctl = Command::new(bifro_tests::process::binaries().join("bifroctl"));
+    bifroctl.args(["doctor", "--url", &broker.address("admin").to_string(), "--config"]).arg(&file);
+    let report = String::from_utf8(bifroctl.output().expect("it runs").stdout).expect("text");
+    assert_line(&report, "FAIL  configuration", "metrics_need_key");
+    assert_line(&report, "warn  logins", "audience");
+}
