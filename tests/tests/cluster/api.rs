@@ -141,13 +141,14 @@ fn a_node_that_restarts_without_the_others_names_them_and_makes_no_key() {
     let away = nodes.remove(2).crash();
     wait_for(&nodes[0], &["alive", "alive", "dead"]);
     let root = Api::of(&nodes[0]).with_new_key("root", "admin", None);
-    nodes.iter().for_each(|node| node.signal(libc::SIGSTOP));
+    let others = Vec::from_iter(nodes.into_iter().map(Broker::crash));
     let back = away.restart();
     let (keyless, new_key) = (Api::of(&back), json!({ "name": "second", "role": "admin" }));
-    assert_eq!(keyless.call("POST /keys", &new_key).0, 503);
+    let (status, problem) = keyless.call("POST /keys", &new_key);
+    assert_eq!(status, 503, "{problem}: {:#?}", back.log_lines());
     let banned = keyless.ok("POST /bans", &json!({ "kind": "client_id", "value": "c" }));
     assert_eq!(banned["unanswered"].as_array().map(Vec::len), Some(2));
-    nodes.iter().for_each(|node| node.signal(libc::SIGCONT));
+    let _others = Vec::from_iter(others.into_iter().map(|node| node.begin_again()));
     wait_for(&back, &["alive"; 3]);
     Api { key: root.key, ..Api::of(&back) }.until("GET /whoami", &json!({}), |who| who["name"] == "root");
     assert_eq!(keyless.call("POST /keys", &new_key).0, 401);
