@@ -220,7 +220,10 @@ impl Control {
     }
 
     /// Puts bans and observers in force, and starts the background tasks. Call it before clients are admitted.
-    pub async fn start(self: Arc<Self>, process: Process) {
+    ///
+    /// # Errors
+    /// Why a queue of the file cannot have effect, with the remedy.
+    pub async fn start(self: Arc<Self>, process: Process) -> Result<(), String> {
         spawn(rehash::replace_weak_hashes(self.clone(), process.auth.weak_logins()));
         process.auth.screen_tenants(Box::new(UnknownTenants::new(self.clone())));
         self.local.start(process);
@@ -240,12 +243,13 @@ impl Control {
         identity_provider::end_outdated_sign_ins(&self).await;
         accounts::start(&self).await;
         quotas::start(&self).await;
-        queues::start(&self).await;
+        queues::start(&self).await?;
         backlogs::start(&self).await;
         deletion::start(&self);
         self.warn_of_unknown_names();
         spawn(usage::measure(self.clone()));
         spawn(history::recorder::record(self));
+        Ok(())
     }
 
     /// Saves the usage, here and on the other nodes.
@@ -304,6 +308,14 @@ impl Control {
             || self.local.policies.knows(tenant)
             || self.accounts.snapshot().summary(tenant).has_any()
             || self.local.auth().is_some_and(|auth| auth.names_tenant(tenant))
+    }
+
+    /// Compares the queues and connectors of a reloaded file with those of the cluster.
+    ///
+    /// # Errors
+    /// Why a change is not safe, with the remedy.
+    pub fn check_queues(&self, loaded: &Loaded) -> Result<(), String> {
+        self.queues.check_layouts(&queues::file_of(loaded))
     }
 
     /// Puts the queues and connectors of a reloaded file in force.

@@ -81,10 +81,9 @@ impl AdminHandle {
         &self.runtime
     }
 
-    /// Runs a task on the thread, and waits for it.
-    pub(crate) fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // A panic has been reported already.
-        let _ = self.runtime.block_on(self.runtime.spawn(task));
+    /// Runs a task on the thread, and waits for it. `None` after a panic, which has been reported already.
+    pub(crate) fn run<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> Option<T> {
+        self.runtime.block_on(self.runtime.spawn(task)).ok()
     }
 }
 

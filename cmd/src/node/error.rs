@@ -36,6 +36,9 @@ pub enum StartError {
     /// The data directory cannot be written, with cause and remedy.
     #[error("{0}")]
     DataDir(String),
+    /// A queue or connector of the file cannot have effect, with the remedy.
+    #[error("{0}")]
+    Queue(String),
     /// The cluster.
     #[error(transparent)]
     Cluster(#[from] UnderlayError),

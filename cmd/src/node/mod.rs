@@ -191,15 +191,40 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let process = cluster::Process { storage: &storage, metrics, beats, shards: &senders, ranges: &state.shards };
     let calls = control.clone().call_handler(admin.runtime().clone());
     let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
-    admin.run(control.clone().fetch_lost_settings());
-    storage.wait_for_leaders(metrics);
-    admin.run(control.clone().start(Process { node, nonce, listeners: listeners.clone(), auth, descriptors }));
-    storage.gate.admit_clients();
-    readiness.enter(Phase::Ready);
-    announce(&loaded, &listeners, &admin, underlay.as_ref(), shards, connections_fit, backend);
-    notifier.ready();
+    let process = Process { node, nonce, listeners: listeners.clone(), auth, descriptors };
+    let opened = open(&loaded, &admin, &control, process, &storage, &senders);
+    if opened.is_ok() {
+        announce(&loaded, &listeners, &admin, underlay.as_ref(), shards, connections_fit, backend);
+        notifier.ready();
+    }
     executors.join();
     finish(&admin, control, underlay);
+    opened
+}
+
+/// Starts the control plane, and then admits clients. After a failure, the shards end as they do at a stop, because
+/// they may lead ranges already.
+fn open(
+    loaded: &Loaded,
+    admin: &AdminHandle,
+    control: &Arc<Control>,
+    process: Process,
+    storage: &Storage,
+    senders: &[InletSender<Command>],
+) -> Result<(), StartError> {
+    let AdminState { metrics, readiness, .. } = control.state();
+    admin.run(control.clone().fetch_lost_settings());
+    storage.wait_for_leaders(metrics);
+    if let Some(Err(problem)) = admin.run(control.clone().start(process)) {
+        readiness.enter(Phase::Draining);
+        let within = Duration::from_secs(loaded.config.node.shutdown_deadline_s.into());
+        for sender in senders {
+            reload::send(sender, || Command::Drain { within });
+        }
+        return Err(StartError::Queue(problem));
+    }
+    storage.gate.admit_clients();
+    readiness.enter(Phase::Ready);
     Ok(())
 }
 

@@ -97,6 +97,7 @@ impl Reloader {
 
     fn try_reload(&mut self, next: &Loaded, logging: &Logging) -> Result<(), Box<dyn Error>> {
         next.check_effects()?;
+        self.control.check_queues(next)?;
         let renewals = Renewals::of(&next.config);
         let certificates = self.load_certificates(&next.config)?;
         let admin_tls = crate::admin::load_certificates(&next.config.admin)?;

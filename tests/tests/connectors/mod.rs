@@ -4,6 +4,7 @@ mod backups;
 mod bridge;
 mod ctl;
 mod expiry;
+mod files;
 mod http;
 mod kafka;
 mod late_requests;

@@ -231,12 +231,14 @@ fn without_their_order_the_jobs_of_one_key_run_at_the_same_time() {
     assert_eq!([(); 3].map(|()| job(&client.recv()).1), [1, 2, 3]);
 }
 
-/// Only the new partitions have the second filter, so no message is queued in both layouts.
+/// Only the new partitions have the second filter, which shows when they take messages.
 #[test]
 fn new_partitions_are_read_only_when_the_old_ones_are_empty() {
     let node = nodes::one(JOBS, &[]);
     publish(&node, jobs(0..200));
-    nodes::reconfigure(&node, "filters = [", "partitions = 1\nfilters = [\"later\", ");
+    nodes::reconfigure(&node, JOBS, "# none\n");
+    until_queue(&node, "jobs", |queue| queue["declared_in"] == "nowhere");
+    nodes::reconfigure(&node, "# none\n", &JOBS.replace("filters = [", "partitions = 1\nfilters = [\"later\", "));
     let later = json!({ "topic": "later", "payload": "200", "qos": 1 });
     Api::of(&node).until("POST /publish", &later, |receipt| receipt["receivers"] == 1);
     let received = worker(&node, Version::V5, "worker").recv_publishes(201);

@@ -129,11 +129,9 @@ fn check_replacement(queues: &Queues, who: &Principal, key: &QueueKey, new: &Def
         }
         return Ok(());
     };
-    // Other partitions may be the remedy for a stored connector that is no longer accepted.
-    let is_held = old.definition.connector().is_some_and(|config| !bifro_connect::mistakes(config).is_empty());
     let problem = if old.definition.connector().is_some() != new.connector().is_some() {
         "a queue and a connector of one tenant cannot have the same name"
-    } else if !is_held && !new.shape().is_ok_and(|shape| old.shape.has(shape.first)) {
+    } else if !old.has_mistakes() && !new.shape().is_ok_and(|shape| old.shape.has(shape.first)) {
         "partitions and partition_by cannot be changed, because that would break the order: use a new name"
     } else {
         return Ok(());
@@ -196,8 +194,9 @@ pub(super) async fn declare(
     check_replacement(&control.queues, who, &key, &definition)?;
     found.map_or(Ok(()), |_| check_owner(&control.queues, who, &key))?;
     let declaration = Record::new(key.record(BY_API), &definition, None);
-    let mark = relayout::mark_for(&control.queues, &declaration);
-    let records = stamped(control, who, arrival, mark.into_iter().chain([declaration]))?;
+    relayout::check(&control.queues, &declaration).map_err(Problem::conflict)?;
+    let marks = relayout::marks_for(&control.queues, &declaration);
+    let records = stamped(control, who, arrival, marks.into_iter().chain([declaration]))?;
     let unanswered = send_stamped(control, records).await?;
     queues::establish(control, &key).await.map_err(|problem| Problem {
         detail: format!("the queue is declared, but does not get all its messages yet: {}", problem.detail),

@@ -21,6 +21,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 pub(crate) const RECORDS: &str = "queue/";
@@ -52,6 +53,12 @@ impl QueueKey {
     }
 }
 
+impl fmt::Display for QueueKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the queue {:?} of the tenant {:?}", self.name, self.tenant)
+    }
+}
+
 impl From<QueueKey> for QueueSelector {
     fn from(key: QueueKey) -> Self {
         Self { tenant: Some(key.tenant), name: Some(key.name) }
@@ -63,12 +70,24 @@ pub(crate) fn withdrawal(record: String) -> Record {
     Record::new(record, &false, Some(clock::now().after(REMEMBERED_FOR)))
 }
 
+/// `None` for a withdrawal.
+pub(super) fn shape_of(declaration: &Record) -> Option<Shape> {
+    Definition::deserialize(&declaration.value).ok()?.shape().ok()
+}
+
 /// The declaration that holds.
 #[derive(Clone, Debug)]
 pub(crate) struct Declared {
     pub(crate) definition: Definition,
     pub(crate) shape: Shape,
     pub(crate) declared_in: DeclaredIn,
+}
+
+impl Declared {
+    /// Whether it is a stored connector that is no longer accepted. Other partitions may be the remedy.
+    pub(crate) fn has_mistakes(&self) -> bool {
+        self.definition.connector().is_some_and(|config| !bifro_connect::mistakes(config).is_empty())
+    }
 }
 
 /// What the records say about one queue.
@@ -167,14 +186,11 @@ impl Catalog {
     }
 
     /// A new node may start with an old file. So its first declaration counts as older than those of other files.
-    pub(super) fn give_way(&self, directory: &Directory, records: &mut [Record]) {
-        for record in records.iter_mut().filter(|record| directory.version_of(&record.key) == 0) {
-            let Some((key, _)) = QueueKey::parse(&record.key) else { continue };
-            let nodes = self.queues.get(&key).into_iter().flat_map(|known| &known.authors).filter(|it| *it != BY_API);
-            if let Some(oldest) = nodes.map(|node| directory.version_of(&key.record(node))).min() {
-                record.date_before(oldest);
-            }
-        }
+    /// Returns the oldest version of those, if the record is such a declaration.
+    pub(super) fn gives_way_to(&self, directory: &Directory, record: &Record) -> Option<u64> {
+        let (key, _) = QueueKey::parse(&record.key).filter(|_| directory.version_of(&record.key) == 0)?;
+        let nodes = self.queues.get(&key)?.authors.iter().filter(|author| *author != BY_API);
+        nodes.map(|node| directory.version_of(&key.record(node))).min()
     }
 
     /// The records that make this node's declarations equal to its file, and withdraw those of removed nodes.

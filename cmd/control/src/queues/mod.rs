@@ -11,6 +11,7 @@ mod arrival;
 mod bookmarks;
 pub(super) mod catalog;
 mod inlet;
+mod opening;
 mod partitions;
 mod pools;
 mod readers;
@@ -37,7 +38,7 @@ use super::{Control, clock, lock, replication};
 use crate::cells::Phase;
 use crate::cluster::upgrade::older_members;
 use bifro_access::auth::LoadError;
-use bifro_access::directory::Directory;
+use bifro_access::directory::{Directory, Record};
 use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
 use bifro_broker::{AdminCommand, QueueHooks, TenantPolicy};
@@ -156,9 +157,23 @@ impl Queues {
     }
 
     pub(super) fn set_file(&self, loaded: &Loaded) {
-        let keyed = |definition: Definition| Some((QueueKey::of(&definition.shape().ok()?), definition));
-        *lock(&self.file) = Arc::new(loaded.queues.definitions().filter_map(keyed).collect());
+        *lock(&self.file) = Arc::new(file_of(loaded));
         self.wake.notify_one();
+    }
+
+    /// The version before which a record of this node's file is dated, if it must not replace other declarations.
+    fn gives_way_to(&self, record: &Record) -> Option<u64> {
+        self.catalog().gives_way_to(&self.directory, record).filter(|_| self.local.state.readiness.is_starting())
+    }
+
+    /// Refuses a file that changes the partitions of a queue while that is not safe.
+    pub(super) fn check_layouts(&self, file: &BTreeMap<QueueKey, Definition>) -> Result<(), String> {
+        for record in self.catalog().differences(&self.local, &self.directory, file) {
+            if self.gives_way_to(&record).is_none() {
+                relayout::check(self, &record)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn statuses(&self) -> Arc<[Status]> {
@@ -237,6 +252,11 @@ impl Queues {
     }
 }
 
+pub(super) fn file_of(loaded: &Loaded) -> BTreeMap<QueueKey, Definition> {
+    let keyed = |definition: Definition| Some((QueueKey::of(&definition.shape().ok()?), definition));
+    loaded.queues.definitions().filter_map(keyed).collect()
+}
+
 pub fn random() -> u64 {
     bifro_store::host::random().expect("the kernel has given random numbers at the start")
 }
@@ -281,35 +301,50 @@ async fn shared_file(
 async fn write_declarations(control: &Arc<Control>, file: &BTreeMap<QueueKey, Definition>) -> Result<(), Problem> {
     let shared = shared_file(control, file).await?;
     let mut records = control.queues.catalog().differences(&control.local, &control.directory, &shared);
-    records.extend(Vec::from_iter(records.iter().filter_map(|record| relayout::mark_for(&control.queues, record))));
     if records.is_empty() {
         return Ok(());
     }
-    replication::stamp(control, &mut records, clock::now())?;
-    if control.state().readiness.is_starting() {
-        control.queues.catalog().give_way(&control.directory, &mut records);
+    let (queues, mut marks, mut openings) = (&control.queues, Vec::new(), Vec::new());
+    for record in records.iter().filter(|record| queues.gives_way_to(record).is_none()) {
+        marks.extend(relayout::marks_for(queues, record));
+        openings.extend(opening::mark_for(queues, record));
     }
-    replication::send(control, records).await.map(drop)
-}
-
-/// Returns when the queues of the file get messages, or after some seconds. Call it before clients are admitted.
-pub(super) async fn start(control: &Arc<Control>) {
-    let file = declare_file(control).await;
-    control.queues.install_hooks(&control.queues.catalog()).await;
-    let mut outcomes = stream::iter(Vec::from_iter(file.keys().map(async |key| (key, establish(control, key).await))))
-        .buffer_unordered(upkeep::AT_ONCE);
-    while let Some((QueueKey { tenant, name: queue }, outcome)) = outcomes.next().await {
-        if let Err(Problem { detail: problem, .. }) = outcome {
-            tracing::warn!(
-                tenant,
-                queue,
-                problem,
-                "a queue is not ready; if it is new, it gets no messages until then"
-            );
-            break;
+    let opens_now = !openings.is_empty() && !control.state().readiness.is_starting();
+    records.extend(marks.into_iter().chain(openings));
+    replication::stamp(control, &mut records, clock::now())?;
+    for record in &mut records {
+        if let Some(oldest) = queues.gives_way_to(record) {
+            record.date_before(oldest);
         }
     }
+    replication::send(control, records).await?;
+    if opens_now {
+        spawn(opening::complete_after_reload(control.clone()));
+    }
+    Ok(())
+}
+
+/// Returns when the new queues of the file get messages. Call it before clients are admitted. Fails if the file
+/// cannot have effect.
+pub(super) async fn start(control: &Arc<Control>) -> Result<(), String> {
+    let file = lock(&control.queues.file).clone();
+    control.queues.check_layouts(&file)?;
+    let file = declare_file(control).await;
+    let catalog = control.queues.catalog();
+    if let Some(key) = file.keys().find(|key| catalog.get(key).is_none())
+        && control.state().readiness.phase() != Phase::Draining
+    {
+        return Err(format!("{key} cannot be declared: correct the error above, or remove it from the file"));
+    }
+    control.queues.install_hooks(&catalog).await;
+    let existing = Vec::from_iter(file.keys().filter(|key| !opening::is_marked(&control.queues, key)));
+    let attempts = Vec::from_iter(existing.into_iter().map(|key| establish(control, key)));
+    opening::complete(control).await?;
+    // These get their messages already. The rounds bring changed settings to a partition that has no leader now.
+    let mut outcomes = stream::iter(attempts).buffer_unordered(upkeep::AT_ONCE);
+    while matches!(outcomes.next().await, Some(Ok(()))) {}
     spawn(run_rounds(control.clone()));
+    Ok(())
 }
 
 fn log_taken_names(catalog: &Catalog, file: &BTreeMap<QueueKey, Definition>) {

@@ -2,23 +2,30 @@
 //!
 //! The new partitions take messages at once, but the older messages of a key are still in an old partition. So the new
 //! ones are not read until the old ones are closed and empty. The record `relayout/TENANT/NAME` marks that time, so
-//! that a new leader need not ask all ranges before it reads.
+//! that a new leader need not ask all ranges before it reads. `relayout-to/TENANT/NAME` names the new layout.
+//!
+//! The partitions of two layouts are in different ranges, so they cannot change over at one moment. A message in
+//! between would be lost, or queued twice with two ids. So the layout of a queue that takes messages is fixed.
 
-use super::catalog::{BY_API, Catalog};
+use super::catalog::{BY_API, Catalog, shape_of};
 use super::partitions::{Led, PartitionKey};
 use super::status::survey;
 use super::{QueueKey, Queues};
 use crate::{Control, clock, replication};
 use bifro_access::directory::Record;
 use bifro_api_types::Problem;
-use bifro_config::queues::Definition;
-use serde::Deserialize;
+use bifro_config::queues::Shape;
+use bifro_core::queue::Share;
 use std::sync::Arc;
 
 pub(super) const WAITING: &str = "the queue has new partitions, which are read when the old ones are empty";
 
 fn record_of(QueueKey { tenant, name }: &QueueKey) -> String {
     format!("relayout/{tenant}/{name}")
+}
+
+fn target_of(QueueKey { tenant, name }: &QueueKey) -> String {
+    format!("relayout-to/{tenant}/{name}")
 }
 
 pub(super) fn is_marked(queues: &Queues, key: &QueueKey) -> bool {
@@ -31,16 +38,46 @@ pub(super) fn is_waiting(queues: &Queues, catalog: &Catalog, partition: &Partiti
     catalog.get(&key).is_some_and(|declared| declared.shape.has(partition.id.share)) && is_marked(queues, &key)
 }
 
-/// The mark that must be written with a declaration, if partitions of another layout may have messages.
-pub(crate) fn mark_for(queues: &Queues, declaration: &Record) -> Option<Record> {
-    let shape = Definition::deserialize(&declaration.value).ok()?.shape().ok()?;
-    let (catalog, key) = (queues.catalog(), QueueKey::of(&shape));
-    let is_due = match catalog.get(&key) {
+/// Whether partitions of another layout may have messages.
+fn may_follow_other(queues: &Queues, shape: &Shape) -> bool {
+    let (catalog, key) = (queues.catalog(), QueueKey::of(shape));
+    match catalog.get(&key) {
         Some(declared) => !declared.shape.has(shape.first),
         // A queue keeps its backlog if a file withdraws it, but not if the API deletes it.
         None => catalog.revision(&key) > queues.directory.version_of(&key.record(BY_API)),
-    };
-    is_due.then(|| Record::new(record_of(&key), &true, None))
+    }
+}
+
+/// The records that must be written with a declaration.
+pub(crate) fn marks_for(queues: &Queues, declaration: &Record) -> Vec<Record> {
+    let Some(shape) = shape_of(declaration).filter(|shape| may_follow_other(queues, shape)) else { return Vec::new() };
+    let key = QueueKey::of(&shape);
+    vec![Record::new(record_of(&key), &true, None), Record::new(target_of(&key), &shape.first, None)]
+}
+
+fn keys_of(Share { partitions, key_level, .. }: Share) -> String {
+    let level = if key_level == 0 { String::new() } else { format!(".{key_level}") };
+    format!("partitions = {partitions} and partition_by = \"topic{level}\"")
+}
+
+/// Refuses a declaration that could queue a message twice, or put the messages of a key out of order.
+pub(crate) fn check(queues: &Queues, declaration: &Record) -> Result<(), String> {
+    let Some(shape) = shape_of(declaration).filter(|shape| may_follow_other(queues, shape)) else { return Ok(()) };
+    let (catalog, key) = (queues.catalog(), QueueKey::of(&shape));
+    if let Some(old) = catalog.get(&key).filter(|old| !old.has_mistakes()) {
+        return Err(format!(
+            "{key} has {}, and a change could queue a message twice: keep these values, use a new name, or first stop \
+             its publishers and remove it from all files",
+            keys_of(old.shape.first)
+        ));
+    }
+    match queues.directory.get::<Share>(&target_of(&key)) {
+        Some(target) if is_marked(queues, &key) && !shape.has(target) => Err(format!(
+            "{key} still has messages from before its last change of partitions: keep {} until they are delivered",
+            keys_of(target)
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Marks a queue if a restore has filled a partition of another layout.
@@ -67,7 +104,8 @@ async fn end_if_due(control: &Arc<Control>, catalog: &Catalog, key: &QueueKey) -
     let is_new = |share| catalog.get(key).is_some_and(|declared| declared.shape.has(share));
     let mut old = found.queues.values().flatten().filter(|status| !is_new(status.key.id.share));
     if found.is_whole && old.all(|status| !status.is_open && status.shown.messages == 0) {
-        replication::write(control, vec![Record::deletion(record_of(key), clock::now())]).await?;
+        let deletions = [record_of(key), target_of(key)].map(|record| Record::deletion(record, clock::now()));
+        replication::write(control, deletions.into()).await?;
         control.queues.wake.notify_one();
     }
     Ok(())
