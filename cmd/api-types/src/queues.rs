@@ -22,7 +22,7 @@ endpoints! {
     /// Drop the backlog and the kept messages of a queue, or its dead letters.
     PurgeQueue: DELETE "/queue/messages", Admin, Query<QueueLog> => Changed;
     /// Move the dead letters of a queue to the end of its backlog. They get new ids.
-    ReplayQueue: POST "/queue/replay", Operator, Body<QueueName> => Changed;
+    ReplayQueue: POST "/queue/replay", Operator, Body<LetterReplay> => Changed;
     /// Send the kept messages of a queue again, or copy them and its backlog to another queue. They get new ids.
     ///
     /// Repeat the request with the same `id` until the answer has `done`. That is also safe after a failure.
@@ -289,6 +289,23 @@ pub struct KeptReplay {
     pub into: Option<String>,
     /// Any text that no other replay has had. Default: a random one.
     pub id: Option<String>,
+    /// Also if a connector keeps last values with `upsert`, where an old message replaces a newer row. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overwrite_newer: bool,
+}
+
+/// Whose dead letters are sent again.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct LetterReplay {
+    /// Default: the key's tenant, or `default`.
+    pub tenant: Option<String>,
+    /// The queue or connector.
+    pub name: String,
+    /// Also if a connector keeps last values with `upsert`, where an old message replaces a newer row. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overwrite_newer: bool,
 }
 
 /// How far a replay has come.

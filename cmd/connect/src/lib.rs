@@ -41,7 +41,7 @@ pub use local::{API_CLIENT_ID, is_copy_of_command};
 pub use partition::{Deposed, Limit, Partition, claim, store};
 pub use path::JsonPath;
 pub use record::{Decoded, Record, RecordId};
-pub use select::{Findings, mistakes};
+pub use select::{Findings, keeps_last_values, mistakes};
 pub use signer::Signer;
 pub use target::{
     Attempt, CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, OrderingKey, Outcome, Sink, Target,

@@ -74,19 +74,22 @@ fn array(source: &str) -> Result<Array, ConfigError> {
     }
 }
 
-/// The flag of the metrics that the target must not get. A history does not want transient ones (Sparkplug 3.0,
-/// "Metric"). In a table of last values, historical ones would replace newer values.
-fn unwanted_flag(config: &ConnectorConfig) -> Option<&'static str> {
+/// Whether a record replaces an earlier one, as in an upsert without a time in its key.
+pub fn keeps_last_values(config: &ConnectorConfig) -> bool {
     const TIMES: [&str; 3] = ["${item.time", "${json.time", "${time"];
     let has_time = |(name, template): &(&str, &str)| {
         config.upsert.iter().any(|key| key == name) && TIMES.iter().any(|time| template.contains(time))
     };
+    !config.upsert.is_empty() && !postgres::templates(config).iter().any(has_time)
+}
+
+/// The flag of the metrics that the target must not get. A history does not want transient ones (Sparkplug 3.0,
+/// "Metric"). In a table of last values, historical ones would replace newer values.
+fn unwanted_flag(config: &ConnectorConfig) -> Option<&'static str> {
     match config.kind {
         _ if !config.is_sparkplug() => None,
-        ConnectorKind::Postgres if config.upsert.is_empty() || postgres::templates(config).iter().any(has_time) => {
-            Some("transient")
-        }
-        ConnectorKind::Postgres => Some("historical"),
+        ConnectorKind::Postgres if keeps_last_values(config) => Some("historical"),
+        ConnectorKind::Postgres => Some("transient"),
         _ => (config.format.as_deref() == Some("influx")).then_some("transient"),
     }
 }

@@ -6,7 +6,7 @@ use crate::Control;
 use crate::queues::status::Status;
 use crate::queues::{Arrival, PartitionKey, QueueKey, Replay, change, note_of, random, read, skip_job};
 use bifro_api_types::keys::Principal;
-use bifro_api_types::queues::{KeptReplay, QueueEntry, QueueLog, QueueName, QueueState, ReplayProgress};
+use bifro_api_types::queues::{KeptReplay, LetterReplay, QueueEntry, QueueLog, QueueName, QueueState, ReplayProgress};
 use bifro_api_types::request::Paged;
 use bifro_api_types::{Changed, Page, Problem, Timestamp};
 use bifro_config::queues::Shape;
@@ -64,11 +64,30 @@ pub async fn purge_queue(control: Arc<Control>, who: Principal, arrival: Arrival
     Ok(Changed::of(count, Vec::new()))
 }
 
+/// Refuses to put old messages behind newer ones, if the target keeps only the last value.
+fn check_overwriting(control: &Control, key: &QueueKey, is_allowed: bool) -> Answer<()> {
+    let connector = super::connectors::declared(&control.queues, key);
+    if !is_allowed && connector.is_some_and(|config| bifro_connect::keeps_last_values(&config)) {
+        let detail = "the connector keeps last values, so an old message would replace a newer row: purge the dead \
+                      letters, send its own kept messages again in their order, or accept that with \
+                      `bifroctl queue replay --overwrite-newer`";
+        return Err(Problem::conflict(detail).at("overwrite_newer"));
+    }
+    Ok(())
+}
+
 /// Stops at the letters that there were at its start, because a replayed message may come back at once.
-pub async fn replay_queue(control: Arc<Control>, who: Principal, arrival: Arrival, name: QueueName) -> Answer<Changed> {
-    let (key, began, mut count) = (named(&who, name.tenant, name.name)?, Instant::now(), 0);
+pub async fn replay_queue(
+    control: Arc<Control>,
+    who: Principal,
+    arrival: Arrival,
+    request: LetterReplay,
+) -> Answer<Changed> {
+    let (key, began, mut count) = (named(&who, request.tenant, request.name)?, Instant::now(), 0);
     let drops_oldest = control.queues.catalog().get(&key).is_some_and(|declared| declared.shape.terms.drops_oldest);
-    for partition in find_own(&control, &who, &arrival, &key).await? {
+    let partitions = find_own(&control, &who, &arrival, &key).await?;
+    check_overwriting(&control, &key, request.overwrite_newer)?;
+    for partition in partitions {
         let Status { shown, tails: [_, end], room, .. } = &partition;
         while let Some(mut letters) = read(&control, &partition.key, LogKind::DeadLetters, Position::default()).await?
             && letters.from.chunk < end.chunk
@@ -95,7 +114,7 @@ pub async fn replay_kept(
     arrival: Arrival,
     request: KeptReplay,
 ) -> Answer<ReplayProgress> {
-    let KeptReplay { tenant, name, since, until, into, id } = request;
+    let KeptReplay { tenant, name, since, until, into, id, overwrite_newer } = request;
     let key = named(&who, tenant, name)?;
     if since > clock::now() || until.is_some_and(|until| until <= since) {
         return Err(Problem::invalid("since", "it must be in the past, and before `until`"));
@@ -110,6 +129,9 @@ pub async fn replay_kept(
     };
     if target.is_none() && control.queues.catalog().get(&key).is_none_or(|declared| declared.shape.terms.keep_s == 0) {
         return Err(Problem::conflict("the queue keeps no delivered messages: declare it with keep_s"));
+    }
+    if let Some((shape, _)) = &target {
+        check_overwriting(&control, &QueueKey::of(shape), overwrite_newer)?;
     }
     let micros = |at: Timestamp| at.0.saturating_mul(1_000);
     let id = id.unwrap_or_else(|| format!("{:016x}", random()));

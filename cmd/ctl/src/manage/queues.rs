@@ -5,8 +5,8 @@ use super::{Done, Progress, Shell, flag, seconds};
 use crate::error::CtlError;
 use bifro_api_types::Timestamp;
 use bifro_api_types::queues::{
-    KeptReplay, Queue, QueueConfig, QueueDeletion, QueueEntry, QueueLog, QueueName, QueuePartition, QueuesQuery,
-    WhenFull, route,
+    KeptReplay, LetterReplay, Queue, QueueConfig, QueueDeletion, QueueEntry, QueueLog, QueueName, QueuePartition,
+    QueuesQuery, WhenFull, route,
 };
 use bifro_api_types::request::{Body, Query};
 use clap::{Args, Subcommand};
@@ -185,6 +185,9 @@ struct Replay {
     /// Continue the interrupted replay that has this id.
     #[arg(long, requires = "since")]
     id: Option<String>,
+    /// Also if a connector keeps last values with upsert, where an old message replaces a newer row.
+    #[arg(long)]
+    overwrite_newer: bool,
 }
 
 /// A bare number is refused, because it could be an age, a year or a Unix time.
@@ -197,9 +200,10 @@ fn past_time(text: &str) -> Result<Timestamp, String> {
 
 impl Replay {
     fn run(&self, shell: &mut Shell<'_, '_>, tenant: Option<String>) -> Done {
-        let (name, into) = (self.name.clone(), self.into.clone());
+        let (name, into, overwrite_newer) = (self.name.clone(), self.into.clone(), self.overwrite_newer);
         let Some(since) = self.since else {
-            return shell.change(route::ReplayQueue, Body(QueueName { tenant, name }), "dead letters replayed");
+            let request = Body(LetterReplay { tenant, name, overwrite_newer });
+            return shell.change(route::ReplayQueue, request, "dead letters replayed");
         };
         let id =
             self.id.clone().unwrap_or_else(|| format!("{:x}", UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()));
@@ -207,7 +211,7 @@ impl Replay {
         shell.endpoint.send(route::ShowQueue, &Query(QueueName { tenant: tenant.clone(), name: name.clone() }))?;
         let mut progress = Progress::new(shell.console.notes);
         progress.note(&format!("if this is interrupted, continue with --since {since} --id {id}"));
-        let request = Body(KeptReplay { tenant, name, since, until: self.until, into, id: Some(id) });
+        let request = Body(KeptReplay { tenant, name, since, until: self.until, into, id: Some(id), overwrite_newer });
         loop {
             let answer = shell.persist(route::ReplayKept, &request)?;
             if answer.done {

@@ -233,7 +233,8 @@ fn each_record_of_an_upsert_takes_effect_once() {
     until_queue(&new, NAME, |queue| queue["dead_letters"] == 2 && queue["messages"] == 0);
     assert_eq!(server.sql("TABLE latest ORDER BY 1"), "a|9\nb|4");
     server.sql(r#"ALTER TABLE latest DROP CONSTRAINT "latest_it's\_check""#);
-    Api::of(&new).ok("POST /queue/replay", &json!({ "name": NAME }));
+    assert!(Api::of(&new).ctl(&["queue", "replay", NAME], 1).contains("would replace a newer row"));
+    Api::of(&new).ctl(&["queue", "replay", NAME, "--overwrite-newer"], 0);
     server.until_sql("SELECT string_agg(new, '' ORDER BY n) FROM history", "(a,1)(b,2)(a,3)(b,4)(a,7)(a,8)(a,9)(b,-5)");
 }
 
