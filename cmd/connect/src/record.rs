@@ -186,6 +186,11 @@ impl<'a> Record<'a> {
         block
     }
 
+    /// The device of a Sparkplug metric that the death of its edge node has made stale. The topic does not name it.
+    pub(crate) fn stale_device(&self) -> Option<Json<'a>> {
+        self.item.filter(|_| self.message.sparkplug.is_some())?.member("device")
+    }
+
     /// Checks the size of something that each record of the message repeats.
     pub(crate) fn check_repeated(&self, bytes: usize) -> Result<(), String> {
         self.message.check_repeated(bytes, self.siblings)

@@ -83,6 +83,29 @@ fn a_bad_value_is_null_in_a_new_table_and_in_one_of_the_previous_release() {
 }
 
 #[test]
+fn a_death_makes_the_last_values_of_its_births_stale() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE latest (metric text PRIMARY KEY, value text, quality text)");
+    let toml = format!(
+        "[[connector]]\nname = '{NAME}'\nkind = 'postgres'\nfilters = ['spBv1.0/#']\ndecode = 'sparkplug'\nurl = '{}'\n",
+        server.url("admin")
+    );
+    let keys = "table = 'latest'\nupsert = ['metric']\n[connector.columns]\nvalue = '${item.value}'\n\
+                quality = '${item.quality}'\nmetric = '${json.node}/${json.device}/${item.name}'";
+    let node = nodes::one(&(toml + keys), &[]);
+    let rows_after = |messages: Vec<(String, Vec<u8>)>| {
+        publish(&node, messages);
+        assert_eq!(until_empty(&node, NAME)["dead_letters"], 0);
+        server.sql("SELECT * FROM latest WHERE metric NOT LIKE '%DEATH' ORDER BY right(metric, 1)")
+    };
+    let births = [("NBIRTH/n", b'a'), ("DBIRTH/n/d", b'b'), ("DBIRTH/n/e", b'c'), ("NBIRTH/other", b'd')];
+    rows_after(Vec::from(births.map(|(message, name)| flagged(message, name, b""))));
+    let death = |message: &str| vec![(format!("spBv1.0/hall/{message}"), b"\x08\x01".to_vec())];
+    assert_eq!(rows_after(death("DDEATH/n/d")), "n//a|true|GOOD\nn/d/b||STALE\nn/e/c|true|GOOD\nother//d|true|GOOD");
+    assert_eq!(rows_after(death("NDEATH/n")), "n//a||STALE\nn/d/b||STALE\nn/e/c||STALE\nother//d|true|GOOD");
+}
+
+#[test]
 fn aliases_hold_behind_a_backlog_after_a_failover_and_in_a_replay() {
     let (mut nodes, mut service, copy) = (nodes::three("", &[]), Service::new(), Service::new());
     Api::of(&nodes[0]).ok("PUT /connector", &connector(NAME, &service));

@@ -76,6 +76,8 @@ pub(crate) struct Plant {
     /// Births that have found no room since this was last reset.
     pub(crate) refused_births: u64,
     asks_for_rebirths: bool,
+    /// A table of last values must not show those of a dead device as good. A history has the death itself.
+    marks_stale: bool,
     reorder_timeout_us: u64,
     /// The last message that has waited for a late one, and since when.
     waiting: Option<(u64, u64)>,
@@ -90,7 +92,16 @@ impl Plant {
         let (births, unborn, asked) = Default::default();
         let asks_for_rebirths = config.rebirth.unwrap_or(true);
         let reorder_timeout_us = u64::from(config.reorder_timeout_ms.unwrap_or(REORDER_TIMEOUT_MS_DEFAULT)) * 1_000;
-        Self { births, refused_births: 0, asks_for_rebirths, reorder_timeout_us, waiting: None, unborn, asked }
+        Self {
+            births,
+            refused_births: 0,
+            asks_for_rebirths,
+            marks_stale: crate::keeps_last_values(config),
+            reorder_timeout_us,
+            waiting: None,
+            unborn,
+            asked,
+        }
     }
 
     /// `None` if the entry must wait for a message that it has overtaken.
@@ -118,6 +129,11 @@ impl Plant {
         if topic.is_death_of_node() && table.is_ok() {
             return Some(Decoded::binary(entry, "Sparkplug", Ok(NO_METRICS.to_owned())));
         }
+        let payload = if self.marks_stale && topic.kind == Kind::Death && !entry.is_partial {
+            payload.map(|it| it.with_stale(&topic, &self.births.ended_by(ordinal, entry.is_copy(), &topic)))
+        } else {
+            payload
+        };
         let (resolved, doubt) =
             (payload.and_then(|it| it.resolve(table.ok())), table.err().unwrap_or(Doubt::NotAnnounced));
         if is_new && !entry.is_copy() {

@@ -71,7 +71,8 @@ impl Driver<'_> {
             _ => self.stored_head,
         };
         let Some(births) = self.births() else { return Ok(()) };
-        births.forget_before(first.messages);
+        // If the first message is a death, it needs the births that it has ended.
+        births.forget_before(first.messages.saturating_sub(1));
         let copy = births.copy();
         for (at, bytes) in copy.iter().enumerate() {
             let journal = Some(JournalEntry { begins_copy: at == 0, ends_copy: at + 1 == copy.len(), ..entry(bytes) });

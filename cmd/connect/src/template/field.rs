@@ -10,6 +10,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 const NO_ELEMENT: &str = "it is known only for an element of an array";
 
+/// The level of a Sparkplug topic that names the device.
+const DEVICE_LEVEL: isize = 5;
+
 /// What a placeholder stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Field {
@@ -119,6 +122,11 @@ impl Field {
     /// The JSON in which its steps begin.
     fn root<'a>(&self, record: &Record<'a>) -> Result<Option<Json<'a>>, String> {
         Ok(match self {
+            Self::Json(path)
+                if matches!(&path[..], [only] if &*only.key == "device") && record.stale_device().is_some() =>
+            {
+                record.item
+            }
             Self::Json(_) => Some(record.message.json()?),
             Self::Item(_) => Some(record.item.ok_or(NO_ELEMENT)?),
             _ => None,
@@ -145,6 +153,11 @@ impl Field {
 
     /// `None` if the message has no such value.
     pub(crate) fn value<'a>(&'a self, record: &Record<'a>) -> Result<Option<Value<'a>>, String> {
+        if matches!(self, Self::Level(DEVICE_LEVEL))
+            && let Some(device) = record.stale_device()
+        {
+            return self.json_value(record, device).map(Some);
+        }
         let (text, properties) = (|text: &'a str| Value::Text(text.into()), record.trusted_properties());
         let time = UNIX_EPOCH + Duration::from_micros(record.received_at_us);
         Ok(Some(match self {

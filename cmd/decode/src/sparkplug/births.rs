@@ -152,6 +152,18 @@ impl Births {
         self.nodes.get(&key(topic, is_copy)).ok_or(Doubt::NoBirth)?.table(topic.device, place)
     }
 
+    /// The last known birth of each device that the death at `place` ends. The edge node has the empty name. A birth
+    /// counts even after a gap, because its names are not used for any value.
+    pub fn ended_by(&self, place: u64, is_copy: bool, topic: &Topic<'_>) -> Vec<(&str, &Table)> {
+        let Some(node) = self.nodes.get(&key(topic, is_copy)) else { return Vec::new() };
+        let mut ended = Vec::new();
+        for (device, events) in node.events.iter().filter(|(it, _)| topic.device.is_empty() || *it == topic.device) {
+            let birth = events.range(..place).rev().find_map(|(_, event)| event.as_ref().ok());
+            ended.extend(birth.map(|table| (device.as_str(), table)));
+        }
+        ended
+    }
+
     /// Takes the message at `place`, unless it was scanned before. `message` is `None` if it is not from an edge node,
     /// and lacks its payload if that is malformed. If room is short, the births before `oldest_open` end.
     ///

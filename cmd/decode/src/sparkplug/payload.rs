@@ -1,7 +1,7 @@
 //! The payload of one message: unpacked, resolved with its birth, and written as JSON.
 
 use super::table::{Definition, Table};
-use super::value::{BOOLEAN, UINT_64, write_properties};
+use super::value::{BOOLEAN, TEMPLATE, UINT_64, stale_properties, write_properties};
 use super::wire::{self, Metric, Scalar, Template};
 use super::{Doubt, Kind, Topic};
 use crate::json::Writer;
@@ -9,6 +9,7 @@ use crate::{DEPTH_MAX, Error, PAYLOAD_BYTES_MAX};
 use bytes::Bytes;
 use flate2::read::{GzDecoder, ZlibDecoder};
 use prost::Message;
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -138,6 +139,32 @@ impl Payload {
         self
     }
 
+    /// Adds the metrics of these births to a death, each without a value and with the quality `STALE`
+    /// [tck-id-operational-behavior-edge-node-termination-host-action-ndeath-node-tags-stale].
+    #[must_use]
+    pub fn with_stale(mut self, topic: &Topic<'_>, births: &[(&str, &Table)]) -> Self {
+        let (properties, own) =
+            (stale_properties(), BTreeSet::from_iter(self.metrics.iter().map(|it| it.name.clone())));
+        for &(device, table) in births {
+            let is_of_topic = device == topic.device;
+            for Definition { name, datatype, .. } in &table.definitions {
+                if *datatype == TEMPLATE || is_of_topic && own.contains(&name[..]) {
+                    continue;
+                }
+                self.metrics.push(Metric {
+                    name: Bytes::copy_from_slice(name),
+                    // Without a value and a type, it would be a dead letter. This number is shown as `Unknown`.
+                    datatype: if *datatype == 0 { u32::MAX } else { *datatype },
+                    is_null: true,
+                    device: (!is_of_topic).then(|| device.to_owned()),
+                    properties: Some(properties.clone()),
+                    ..Metric::default()
+                });
+            }
+        }
+        self
+    }
+
     /// The number that ties an edge node's death to its birth.
     pub(super) fn session(&self) -> Option<u8> {
         match self.metrics.iter().find(|metric| metric.name == "bdSeq")?.scalar()? {
@@ -202,6 +229,9 @@ impl Payload {
                 out.check_size()?;
                 out.truncate(start);
                 write_problem(metric, &problem.to_string(), &mut out);
+            }
+            if let Some(device) = metric.device.as_deref().filter(|_| topic.is_death_of_node()) {
+                out.member("device", device);
             }
             out.raw("}");
             out.check_size()?;

@@ -4,6 +4,7 @@ use super::wire::{self, Cell, DataSet, Metric, Property, PropertySet, Row, Scala
 use crate::Error;
 use crate::json::Writer;
 use bytes::Bytes;
+use prost::Message;
 
 /// What the number of a type means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,7 @@ enum Form {
     Other,
 }
 
+const INT_32: u32 = 3;
 pub(super) const UINT_64: u32 = 8;
 const FLOAT: u32 = 9;
 const DOUBLE: u32 = 10;
@@ -29,6 +31,10 @@ pub(super) const BOOLEAN: u32 = 11;
 const STRING: u32 = 12;
 const DATE_TIME: u32 = 13;
 const DATA_SET: u32 = 16;
+pub(super) const TEMPLATE: u32 = 19;
+
+/// The quality code of a value whose source is offline.
+const STALE: u64 = 500;
 
 /// Whether a value can be trusted (Sparkplug 3.0, "Quality Codes").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +49,7 @@ impl Quality {
         match code {
             // Sparkplug has only 192. Gateways pass on the codes of OPC, where the following ones are good too.
             Scalar::Integer(192..=255) => Self::Good,
-            Scalar::Integer(500) => Self::Stale,
+            Scalar::Integer(STALE) => Self::Stale,
             Scalar::Text(word) if word.eq_ignore_ascii_case(b"good") => Self::Good,
             _ => Self::Bad,
         }
@@ -96,6 +102,12 @@ const TYPES: [(&str, Form); 35] = [
     ("StringArray", Form::Array(STRING)),
     ("DateTimeArray", Form::Array(DATE_TIME)),
 ];
+
+/// The properties of a metric with the quality `STALE`.
+pub(super) fn stale_properties() -> Bytes {
+    let code = Property { datatype: INT_32, int: Some(STALE), ..Property::default() };
+    PropertySet { keys: vec!["Quality".to_owned()], values: vec![code.encode_to_vec().into()] }.encode_to_vec().into()
+}
 
 fn describe(datatype: u32) -> (&'static str, Form) {
     TYPES.get(datatype as usize).copied().unwrap_or(TYPES[0])

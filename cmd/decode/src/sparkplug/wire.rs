@@ -77,6 +77,9 @@ with_scalar!(Metric, "10" "11" "12" "13" "14" "15", {
     pub(super) is_transient: bool,
     #[prost(bool, tag = "7")]
     pub(super) is_null: bool,
+    /// Not in Sparkplug: the device of a metric that the death of its edge node has made stale. A dead letter keeps it.
+    #[prost(string, optional, tag = "1000")]
+    pub(super) device: Option<String>,
     /// A [`PropertySet`].
     #[prost(bytes = "bytes", optional, tag = "9")]
     pub(super) properties: Option<Bytes>,
