@@ -212,7 +212,7 @@ impl Incoming {
         if record.headers.iter().any(|(name, value)| name == VIA && value.as_deref() == Some(self.group.as_bytes())) {
             return Err("this is a loop: another connector has sent the message back, so narrow its filters".to_owned());
         }
-        Ok(self.topic.value(&Decoded::new(*entry).whole())?.as_text()?.to_owned())
+        self.topic.render_topic(&Decoded::new(*entry).whole())
     }
 
     pub(super) fn entry<'a>(&self, record: &'a ConsumerRecord, parts: &'a Parts) -> PartitionEntry<'a> {

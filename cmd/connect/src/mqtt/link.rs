@@ -147,6 +147,8 @@ struct Connection {
     progress_at: Instant,
     /// The status message is in flight. Others wait, so that it needs no place in the window.
     is_announcing: bool,
+    /// Why the far side has refused the status message.
+    status_fault: Option<Fault>,
 }
 
 struct Link {
@@ -257,8 +259,15 @@ impl Link {
         self.window.connected(&far, &mut wire.unsent);
         (self.context.report)(self.subscriptions.fault());
         let is_announcing = announce(&bridge, &far, &mut wire)?;
-        let mut connection =
-            Connection { wire, far, pinged_at: now, unanswered_since: None, progress_at: now, is_announcing };
+        let mut connection = Connection {
+            wire,
+            far,
+            pinged_at: now,
+            unanswered_since: None,
+            progress_at: now,
+            is_announcing,
+            status_fault: None,
+        };
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -298,8 +307,11 @@ impl Link {
                 Packet::PubAck(ack) if ack.packet_id == STATUS_ID => {
                     connection.is_announcing = false;
                     if ack.reason.is_error() {
-                        let (connector, problem) = (&self.bridge.config.name, explain(ack.reason, &ack.properties));
-                        tracing::warn!(connector, problem, "the far side refuses status_topic: allow it there");
+                        connection.status_fault = Some(Fault::Standing(format!(
+                            "the far side refuses status_topic: {}; allow it there, then pause and resume the bridge",
+                            explain(ack.reason, &ack.properties)
+                        )));
+                        (self.context.report)(connection.status_fault.clone());
                     }
                 }
                 Packet::PubAck(ack) => is_progress = self.window.acknowledged(AckKind::PubAck, &ack, out),
@@ -313,7 +325,7 @@ impl Link {
                 Packet::PubRel(ack) => self.arrivals.release(ack.packet_id, out),
                 Packet::SubAck(ack) => {
                     self.subscriptions.answered(&ack, mapping);
-                    (self.context.report)(self.subscriptions.fault());
+                    (self.context.report)(self.subscriptions.fault().or_else(|| connection.status_fault.clone()));
                 }
                 Packet::UnsubAck(_) => self.subscriptions.ended(),
                 Packet::PingResp => {}

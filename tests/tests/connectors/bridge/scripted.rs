@@ -65,6 +65,18 @@ fn the_limits_of_the_far_side_are_obeyed() {
     assert_dead(&node, &[("a/expired", "has expired"), ("a/large", "larger than the 200 bytes")]);
 }
 
+#[test]
+fn a_refused_status_is_shown_and_stops_no_other_topic() {
+    let far = Mock::new();
+    let node = edge(far.address(), &format!("{OUT}\nstatus_topic = \"state\""));
+    let mut peer = far.welcome(false);
+    let status = peer.next();
+    peer.acknowledge(&status, Reason::NOT_AUTHORIZED);
+    until_state(&node, NAME, "held", "refuses status_topic");
+    send_all(node.tcp(), &["a/b=1"]);
+    assert_eq!(text(&peer.next()), "a/b=1");
+}
+
 /// An exchange of QoS 2 goes on where the connection was lost, and starts again if the session was lost.
 #[test]
 fn exchanges_of_qos_2_go_on_after_a_reconnect() {

@@ -88,28 +88,32 @@ fn records_become_messages() {
     let node = nodes::one(&connector("orders", kafka.open, keys), &[]);
     let mut client = subscriber(&node, "orders/#");
     let record = |key: &'static [u8], value: &'static [u8]| Record::new("orders", value).key(key).partition(0);
-    let full = record(b"a/b", b"\0\xff").header("unit", "C").header("binary", &b"\xff"[..]).header("nul", "\0");
-    kafka.write([full, record(b"\xff", b"binary key"), record(b"a/#", b"wildcard")]);
+    let full = record(b"ab", b"\0\xff").header("unit", "C").header("binary", &b"\xff"[..]).header("nul", "\0");
+    kafka.write([full, record(b"\xff", b"binary key"), record(b"#", b"wildcard"), record(b"a/b", b"levels")]);
     kafka.with(async |kafka| {
         let producer = kafka.producer().build_transactional("orders").await?;
         producer.begin()?;
         _ = producer.send(record(b"a", b"aborted")).await?;
         producer.abort().await
     });
-    until("the offset passes the aborted record and its marker", || kafka.committed(&group(&node, "orders")) == 5);
+    until("the offset passes the aborted record and its marker", || kafka.committed(&group(&node, "orders")) == 6);
     kafka.write([record(b"gone", b"").without_value()]);
 
     let received = client.recv_publishes(2);
     let [Packet::Publish(full), Packet::Publish(tombstone)] = [0, 1].map(|at| received[at].packet()) else { panic!() };
-    assert_eq!((full.topic, full.payload, full.qos), ("orders/a/b", &b"\0\xff"[..], QoS::AtLeastOnce));
+    assert_eq!((full.topic, full.payload, full.qos), ("orders/ab", &b"\0\xff"[..], QoS::AtLeastOnce));
     assert_eq!(
         Vec::from_iter(full.properties.all.user_properties()),
-        [("kafka-id", "orders/0/0"), ("kafka-key", "a/b"), ("unit", "C"), ("bifro-via", &group(&node, "orders"))]
+        [("kafka-id", "orders/0/0"), ("kafka-key", "ab"), ("unit", "C"), ("bifro-via", &group(&node, "orders"))]
     );
     assert_eq!((tombstone.topic, tombstone.payload), ("orders/gone", &b""[..]));
-    until_queue(&node, "orders", |queue| queue["dead_letters"] == 2);
+    until_queue(&node, "orders", |queue| queue["dead_letters"] == 3);
     let letters = dead_letters(&node, "orders");
-    assert!(["binary key", "wildcard"].iter().all(|text| letters.iter().any(|it| it["message"]["payload"] == *text)));
+    assert!(
+        ["binary key", "wildcard", "levels"]
+            .iter()
+            .all(|text| letters.iter().any(|it| it["message"]["payload"] == *text))
+    );
 }
 
 /// A backlog is not committed while the broker refuses its messages, so it is still there after a crash.
