@@ -3,6 +3,9 @@
 /// Levels the matchers accept at most, whatever the settings say: bounds recursion and the cost of one match.
 pub const TOPIC_LEVELS_HARD_MAX: usize = 1_024;
 
+/// Bytes of the largest payload that goes to other nodes. A node of a cluster accepts no larger one.
+pub const FORWARDED_PAYLOAD_MAX: u32 = 15 << 20;
+
 /// Permission results cached per session. At the limit the cache is cleared.
 pub const PERMISSION_CACHE_ENTRIES_MAX: usize = 256;
 

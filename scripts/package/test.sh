@@ -292,7 +292,8 @@ need runc
 need mmdebstrap
 need ip iproute2
 need mosquitto_pub mosquitto-clients
-work=$(mktemp -d)
+# The nodes see their data below /var/lib, and refuse it in memory, where /tmp may be.
+work=$(mktemp -d -p "${TMPDIR:-/var/tmp}")
 trap 'clean_up $?' EXIT
 export BIFRO_PACKAGES=$work/packages BIFRO_REVISION=1
 make_network

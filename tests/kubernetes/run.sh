@@ -25,7 +25,8 @@ if [ "$(id -u)" -ne 0 ] || [ ! -e /sys/fs/cgroup/memory/memory.limit_in_bytes ] 
     echo "SKIPPED kubernetes: it needs root, namespaces, cgroups v1 and micromamba, or else BIFRO_KUBE_CONTEXT"
     exit 0
 fi
-work=$(mktemp -d)
+# The nodes see their data below /var/lib, and refuse it in memory, where /tmp may be.
+work=$(mktemp -d -p "${TMPDIR:-/var/tmp}")
 export KUBE_STATE=$work/cluster
 chmod 755 "$work"
 trap '$KUBE down; rm -rf --one-file-system "$work"' EXIT

@@ -7,6 +7,7 @@ use super::Loaded;
 use super::error::ConfigError;
 use bifro_access::auth::{ClientIdRule, ProviderKind};
 use bifro_core::config::{AdminConfig, AuthMethod};
+use bifro_core::limits::FORWARDED_PAYLOAD_MAX;
 use bifro_core::settings::TenantSettings;
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits, check_name, template};
 
@@ -43,7 +44,9 @@ pub(super) fn check(loaded: &Loaded) -> Vec<ConfigError> {
     for (key, problem) in tenant_conflicts(defaults, &TenantSettings::default()) {
         report.refuse(true, "tenant_defaults", key, problem);
     }
+    check_payloads(&mut report, "tenant_defaults", defaults, &TenantSettings::default());
     for (name, tenant) in &config.tenant {
+        check_payloads(&mut report, &format!("tenant.{name}"), &tenant.settings, defaults);
         for (key, problem) in tenant_conflicts(&tenant.settings, defaults) {
             report.refuse(true, &format!("tenant.{name}"), key, problem);
         }
@@ -51,6 +54,18 @@ pub(super) fn check(loaded: &Loaded) -> Vec<ConfigError> {
     let runs_none = !config.roles.connector && config.cluster.is_none() && !loaded.queues.connector.is_empty();
     report.refuse(runs_none, "roles", "connector", "no other node can run the connectors: set this to true");
     report.errors
+}
+
+fn check_payloads(report: &mut Report<'_>, table: &str, own: &TenantSettings, inherited: &TenantSettings) {
+    let is_clustered = report.loaded.config.cluster.is_some();
+    let problem =
+        format!("a larger message cannot go to other nodes: with [cluster], set at most {FORWARDED_PAYLOAD_MAX}");
+    for (key, bytes, inherited) in [
+        ("payload_bytes_max", own.payload_bytes_max, inherited.payload_bytes_max),
+        ("will_bytes_max", own.will_bytes_max, inherited.will_bytes_max),
+    ] {
+        report.refuse(is_clustered && bytes > FORWARDED_PAYLOAD_MAX && bytes != inherited, table, key, &problem);
+    }
 }
 
 fn check_providers(report: &mut Report<'_>) {

@@ -33,7 +33,7 @@ pub enum StartError {
     /// The storage.
     #[error(transparent)]
     Store(#[from] HostError),
-    /// The data directory cannot be written, with cause and remedy.
+    /// The data directory cannot be used, with cause and remedy.
     #[error("{0}")]
     DataDir(String),
     /// A queue or connector of the file cannot have effect, with the remedy.

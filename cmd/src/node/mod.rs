@@ -78,6 +78,7 @@ pub fn check(loaded: &Loaded) -> Result<(), StartError> {
 
 fn check_files(loaded: &Loaded) -> Result<(), StartError> {
     loaded.check_effects()?;
+    storage::check_disk(loaded)?;
     let descriptors = Arc::new(Descriptors::new(0));
     for listener in &loaded.config.listener {
         listeners::settings(listener, &descriptors)?;
@@ -241,6 +242,7 @@ fn finish(admin: &AdminHandle, control: Arc<Control>, underlay: Option<Underlay>
 
 /// Checks that the machine can run the node, and logs the warnings.
 fn check_machine(loaded: &Loaded, shards: u16) -> Result<Findings, StartError> {
+    storage::check_disk(loaded)?;
     let findings = selfcheck::run(&loaded.config, shards).map_err(StartError::Machine)?;
     for warning in &findings.warnings {
         tracing::warn!("{warning}");

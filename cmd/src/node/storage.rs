@@ -271,6 +271,16 @@ pub(super) fn directory(loaded: &Loaded) -> Result<Option<NodeDir>, StartError> 
     }
 }
 
+/// Refuses a data directory on which `fsync` would promise what it cannot keep.
+pub(super) fn check_disk(loaded: &Loaded) -> Result<(), StartError> {
+    if loaded.config.store.durability == StoreDurability::Fsync
+        && let Some(problem) = selfcheck::directory::false_disk(Path::new(&loaded.config.node.data_dir))
+    {
+        return Err(StartError::DataDir(problem));
+    }
+    Ok(())
+}
+
 /// Whether the node has run with `[cluster]`.
 pub(super) fn was_member(loaded: &Loaded) -> bool {
     Path::new(&loaded.config.node.data_dir).join(identity::FILE).exists()

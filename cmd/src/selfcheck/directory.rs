@@ -9,6 +9,33 @@ use std::{fs, io};
 /// What the node writes in place. Other entries, such as a volume's `lost+found`, may belong to anybody.
 const WRITTEN: [&str; 3] = ["LOCK", "wal", "kv"];
 
+/// The numbers by which statfs(2) names tmpfs and ramfs.
+const IN_MEMORY: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
+
+/// Nobody expects these to outlast a reboot, on any file system. They are where people try the broker out.
+const TEMPORARY: [&str; 2] = ["/tmp", "/dev/shm"];
+
+/// Whether an existing directory is in memory, where every fsync succeeds at once and stores nothing.
+///
+/// # Errors
+/// The system does not say.
+pub fn is_in_memory(dir: &Path) -> io::Result<bool> {
+    Ok(IN_MEMORY.contains(&rustix::fs::statfs(dir)?.f_type))
+}
+
+/// The cause and the remedy, if `dir` looks as if it were on a disk, but is in memory.
+pub(crate) fn false_disk(dir: &Path) -> Option<String> {
+    let existing = nearest_existing(dir).canonicalize().ok()?;
+    let is_temporary = TEMPORARY.iter().any(|root| existing.starts_with(root));
+    (!is_temporary && is_in_memory(&existing).ok()?).then(|| {
+        format!(
+            "the data directory {} is in memory (tmpfs or ramfs), so a reboot loses all acknowledged messages; put \
+             node.data_dir on a disk, or accept that with store.durability = \"os\"",
+            dir.display()
+        )
+    })
+}
+
 /// `dir` if it exists, otherwise the closest directory above it that does.
 pub fn nearest_existing(dir: &Path) -> PathBuf {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());

@@ -72,7 +72,7 @@ pub use command::{Command, RangeReply, Reload};
 pub use mutation::Mutation;
 pub use opening::Gate;
 pub use peer::ShardMessage;
-pub use publish::{FORWARDED_PAYLOAD_MAX, LargeWindow, PeerMessage};
+pub use publish::{LargeWindow, PeerMessage};
 pub use queues::QueueHooks;
 pub use revocation::RevokedUsers;
 pub use settings::{BrokerSettings, ListenerSettings};

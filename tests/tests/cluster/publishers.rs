@@ -42,7 +42,9 @@ fn an_old_client_whose_publish_is_not_taken_over_is_closed_so_that_it_publishes_
 
 #[test]
 fn the_largest_payload_that_a_node_accepts_goes_to_the_others() {
-    let nodes = cluster_with(2, "[tenant_defaults]\npayload_bytes_max = 262144000");
+    let nodes = cluster_with(2, "[tenant_defaults]\npayload_bytes_max = 15728640");
+    let larger = serde_json::json!({ "tenant": "default", "settings": { "payload_bytes_max": 16 << 20 } });
+    assert_eq!(bifro_tests::api::Api::of(&nodes[0]).refusal("PATCH /tenant", &larger).0, 400);
     let mut subscriber = Client::connect(nodes[1].tcp(), Version::V5, "s");
     subscriber.subscribe("t", QoS::AtLeastOnce);
     let (mut publisher, connack) = Client::connect_with(nodes[0].tcp(), &ConnectOptions::new(Version::V5, "p"));

@@ -17,6 +17,11 @@ fn a_key_without_effect_is_refused_once_with_its_line() {
         ("[admin]\nsys_client_events = true\nsys_tenants = []".into(), "2: admin.sys_client_events: has no effect"),
         ("[admin]\ntenants_interval_s = 5".into(), "2: admin.tenants_interval_s: has no effect without tenants_url"),
         (tenant("sparkplug_aware = true\nretain_enabled = false"), "2: tenant_defaults.sparkplug_aware: has no"),
+        (
+            tenant("payload_bytes_max = 15728641")
+                + "\n[cluster]\nbind = '127.0.0.1:7946'\nseeds = ['127.0.0.1:7946']\nsecret_file = 's'",
+            "2: tenant_defaults.payload_bytes_max: a larger message cannot go",
+        ),
         (tenant("resend_times_max = 9"), "2: tenant_defaults.resend_times_max: has no effect"),
         (tenant("response_information = 'a/b/%c'\ntopic_levels_max = 2"), "2: tenant_defaults.response_information"),
         (tenant(wildcard) + "\nwildcard_subscription_enabled = false", "3: tenant.other.auto_subscribe: the tenant's"),

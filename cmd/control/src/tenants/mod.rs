@@ -6,8 +6,9 @@ pub(crate) mod screen;
 
 use self::file::ConfiguredTenants;
 use crate::lock;
-use bifro_broker::{FORWARDED_PAYLOAD_MAX, TenantPolicy, TenantRegistry};
+use bifro_broker::{TenantPolicy, TenantRegistry};
 use bifro_config::{self as config, Lines, Loaded, Source};
+use bifro_core::limits::FORWARDED_PAYLOAD_MAX;
 use bifro_core::settings::{QuotaLimits, TenantSettings};
 use bifro_events::logging::Overridden;
 use serde_json::{Map, Value, json};
@@ -255,6 +256,13 @@ impl Policies {
 
     /// Checks that changes, which are valid in themselves, leave none of a tenant's settings without effect.
     pub(crate) fn check_effects(&self, tenant: &str, changes: &Overrides) -> Result<(), InvalidSetting> {
+        let is_too_large = |key: &&str| changes.get(*key).and_then(Value::as_u64) > Some(FORWARDED_PAYLOAD_MAX.into());
+        if self.is_clustered
+            && let Some(key) = ["payload_bytes_max", "will_bytes_max"].into_iter().find(is_too_large)
+        {
+            let problem = format!("a larger message cannot go to other nodes: set at most {FORWARDED_PAYLOAD_MAX}");
+            return Err((key.to_owned(), problem));
+        }
         let new_plan = changes.get("plan").and_then(Value::as_str);
         let mut all = new_plan.and_then(|plan| self.read().plans.get(plan).cloned()).unwrap_or_default();
         all.extend(changes.clone());

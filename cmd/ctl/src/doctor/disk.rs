@@ -17,9 +17,6 @@ const MEASURE_FOR: Duration = Duration::from_secs(2);
 /// A median above this is typical of rotating disks and throttled volumes.
 const SYNC_SLOW: Duration = Duration::from_millis(10);
 
-/// The numbers by which statfs(2) names tmpfs and ramfs.
-const IN_MEMORY: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
-
 /// Whether a process holds the lock of the data directory.
 pub(super) fn is_in_use(config: &NodeConfig) -> bool {
     let lock = File::open(Path::new(&config.node.data_dir).join("LOCK"));
@@ -60,15 +57,14 @@ fn contents(dir: &Path) -> Verdict {
     }
 }
 
-/// In memory, every fsync succeeds at once and stores nothing.
 fn file_system(dir: &Path) -> Verdict {
-    match rustix::fs::statfs(dir) {
-        Ok(found) if IN_MEMORY.contains(&found.f_type) => Verdict::Fail(format!(
+    match directory::is_in_memory(dir) {
+        Ok(true) => Verdict::Fail(format!(
             "{} is in memory (tmpfs or ramfs), so a reboot loses all acknowledged messages; put node.data_dir on a \
              disk, or set store.durability = \"volatile\"",
             dir.display()
         )),
-        Ok(_) => Verdict::Ok("not in memory".to_owned()),
+        Ok(false) => Verdict::Ok("not in memory".to_owned()),
         Err(error) => Verdict::Warn(format!("unknown ({error}); check that {} is on a disk", dir.display())),
     }
 }

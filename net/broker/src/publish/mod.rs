@@ -64,7 +64,6 @@ pub(super) use internal::Principal;
 pub use large::LargeWindow;
 pub use message::PeerMessage;
 pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
-pub use nodes::FORWARDED_PAYLOAD_MAX;
 pub(super) use redelivery::HandedBack;
 
 use super::BrokerSettings;

@@ -16,6 +16,7 @@ use crate::frames::ForwardError;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
 use bifro_core::inquiry::Holder;
+use bifro_core::limits::FORWARDED_PAYLOAD_MAX;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{Matches, PortError, Receiver};
@@ -27,8 +28,6 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-/// Bytes of the largest payload that goes to other nodes. A node of a cluster accepts no larger one.
-pub const FORWARDED_PAYLOAD_MAX: u32 = 15 << 20;
 /// Bytes of the longest topic or filter, and roughly of all properties.
 const TEXT_BYTES_MAX: usize = 1 << 16;
 /// Bytes of the largest message that goes to other nodes.

@@ -95,6 +95,16 @@ fn a_read_only_data_directory_is_refused_unless_nothing_is_kept() {
     assert_delivers(&Broker::start_under(&tool, 1, &format!("{LISTENER}[store]\ndurability = \"volatile\"")));
 }
 
+#[test]
+fn a_data_directory_in_memory_is_refused_unless_the_risk_is_named() {
+    let script = "mount -t tmpfs none /mnt; export BIFRO_NODE__DATA_DIR=/mnt/data; exec \"$@\"";
+    let Some(tool) = with_mounts(script) else { return };
+    let mut broker = Broker::launch(under(&tool, "bifro-uring"), 1, Broker::directory(LISTENER, &[]));
+    broker.wait_for_log("the refusal", |line| line.contains("is in memory (tmpfs or ramfs)"));
+    assert_eq!(broker.wait(PATIENCE).code(), Some(1));
+    assert_delivers(&Broker::start_under(&tool, 1, &format!("{LISTENER}[store]\ndurability = \"os\"")));
+}
+
 /// The control group is made of plain files, which takes no privileges.
 #[test]
 fn limits_of_the_control_group_size_the_node() {
