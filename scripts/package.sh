@@ -96,7 +96,7 @@ package_deb() {
     arch=$(dpkg --print-architecture)
     depends="libc6 (>= $(glibc_needed)), passwd"
     if [[ $(readelf --dynamic "$work"/prefix/bin/*) = *libgcc_s* ]]; then depends+=", libgcc-s1 | libgcc1"; fi
-    install -D $SOURCES/deb/{postinst,prerm,postrm} -t "$root/DEBIAN"
+    install -D $SOURCES/deb/{preinst,postinst,prerm,postrm} -t "$root/DEBIAN"
     cp -al "$work/prefix" "$root/usr"
     mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
     install -Dm644 $SOURCES/systemd/$NAME* -t "$root/lib/systemd/system"

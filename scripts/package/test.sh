@@ -209,6 +209,15 @@ test_deb() {
     install_deb 1
     find_data purge
 
+    step "a refused configuration fails the upgrade, and the service keeps the earlier program"
+    inside sh -ec "cp -p $CONFIG $CONFIG.good; echo 'unknown = 1' >>$CONFIG"
+    refuse install_deb 2
+    inside mv $CONFIG.good $CONFIG
+    inside systemctl restart $NAME
+    expect /usr/lib/$NAME.earlier "$(inside readlink "/proc/$(property MainPID)/exe")"
+    inside dpkg --configure $NAME >/dev/null
+    expect /usr/bin/$NAME "$(inside readlink "/proc/$(property MainPID)/exe")"
+
     step "a disabled service stays off at an upgrade"
     inside systemctl disable --quiet --now $NAME
     install_deb 2
