@@ -59,6 +59,9 @@ fn run_round(simulation: &mut Simulation, round: u32, channel: Channel, subscrib
     let before = 1 + simulation.world.rng.below(2 * u64::from(NARROW_MESSAGES_MAX)) as u32;
     simulation.publish_for(&mut senders, PACE * before);
     dying.into_iter().for_each(|node| simulation.kill(node));
+    // What waits for a leader comes at once. More than this would fill the connected session too.
+    simulation.publish_for(&mut senders, PACE * NARROW_MESSAGES_MAX / 2);
+    simulation.run_for(STABILISATION);
     simulation.publish_for(&mut senders, PACE * 2 * NARROW_MESSAGES_MAX);
     simulation.run_for(STABILISATION);
     let once = Mark { publisher: 0, topic: channel.topic, seq: round, once: true };
@@ -73,8 +76,7 @@ fn run_round(simulation: &mut Simulation, round: u32, channel: Channel, subscrib
     let (acknowledged, refused): (Vec<_>, Vec<_>) =
         sent.into_iter().map(|(mark, _)| mark).partition(|mark| simulation.acknowledged_at(conn, *mark).is_some());
     let lacking = refused.iter().find(|mark| !simulation.has_received(subscribers[0].conns[0], **mark));
-    // After a failover, so many messages come at once that the connected session becomes full too.
-    assert_eq!(lacking.filter(|_| dying.is_none()), None, "a full session keeps a message from a connected one");
+    assert_eq!(lacking, None, "a full session keeps a message from a connected one");
     subscribers.iter_mut().for_each(|subscriber| subscriber.owed.extend(&acknowledged));
     for subscriber in &mut subscribers[first_absent..] {
         let starts_clean = simulation.world.rng.below(4) == 0;
