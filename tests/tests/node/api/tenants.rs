@@ -89,6 +89,8 @@ fn an_export_moves_one_tenant_and_a_backup_has_all() {
     api.ok("POST /publish", &json!({ "topic": "t", "payload": "of another tenant", "retain": true }));
     assert!(api.ctl(&["tenants", "import", &all], 1).contains("whole cluster"));
     api.ctl(&["tenants", "import", &one], 0);
+    assert_eq!(device.connect(target.tcp()).err(), Some(Reason::NOT_AUTHORIZED), "its plan is missing");
+    api.ctl(&["plans", "set", "small", "maximum_qos=1"], 0);
     let mut client = device.connect_with(target.tcp(), kept("c")).expect("it has moved");
     assert_eq!(text(&client.recv_publish()), "t=acme");
     assert_eq!((client.publish_acked("u", b"x"), other.connect(target.tcp()).is_ok()), (Reason::NOT_AUTHORIZED, false));
