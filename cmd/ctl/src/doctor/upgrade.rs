@@ -1,11 +1,13 @@
-//! What this release would refuse of a running cluster's workers, connectors and clients. No file shows that.
+//! What this release would refuse of a running cluster's workers, connectors, plans and clients. No file shows that.
 
 use super::{Report, Verdict};
 use crate::endpoint::Endpoint;
 use crate::error::CtlError;
+use bifro_access::acl::{is_literal_mark, needs_literal_mark};
 use bifro_access::auth::ProviderKind;
 use bifro_api_types::clients::Selector;
 use bifro_api_types::connectors::route::ListConnectors;
+use bifro_api_types::plans::route::ListPlans;
 use bifro_api_types::queues::route::ListQueues;
 use bifro_api_types::queues::{Queue, QueuesQuery};
 use bifro_api_types::request::{LIMIT_MAX, Nothing, Paged, Paging, Query};
@@ -16,6 +18,7 @@ use bifro_api_types::status::route::ShowStatus;
 use bifro_api_types::subscriptions::Subscription;
 use bifro_api_types::subscriptions::route::ListSubscriptions;
 use bifro_api_types::tenants::TenantQuery;
+use bifro_api_types::tenants::route::ListTenants;
 use bifro_api_types::{Endpoint as Route, Page};
 use bifro_config::Loaded;
 use bifro_core::queue::WORKER_PREFIX;
@@ -49,6 +52,7 @@ impl Cluster<'_> {
             return Ok(());
         }
         self.check_connectors()?;
+        self.check_tenants()?;
         let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
         self.for_each(ListQueues, &QueuesQuery { tenant: None }, |queue| {
             if queue.connector.is_none() {
@@ -99,6 +103,42 @@ impl Cluster<'_> {
             }
         })?;
         self.report.extend(found);
+        Ok(())
+    }
+
+    fn check_tenants(&mut self) -> Result<(), CtlError> {
+        let (mut plans, mut tenants) = (BTreeSet::new(), Vec::new());
+        self.for_each(ListPlans, &Nothing {}, |plan| _ = plans.insert(plan.name))?;
+        self.for_each(ListTenants, &Nothing {}, |tenant| tenants.push((tenant.name, tenant.plan)))?;
+        for (tenant, plan) in tenants {
+            if let Some(plan) = plan.filter(|plan| !plans.contains(plan)) {
+                let text = format!("{tenant:?} would admit no clients, because there is no plan {plan:?}");
+                self.report.push(("plan", Verdict::Fail(format!("{text}: make it with `bifroctl plans set`"))));
+            }
+            self.check_stored_rules(&tenant)?;
+        }
+        Ok(())
+    }
+
+    /// Rules that look like mistakes stay in force, but their list cannot be set again as it is.
+    fn check_stored_rules(&mut self, tenant: &str) -> Result<(), CtlError> {
+        let mut doubtful = Vec::new();
+        self.for_each(ListRules, &TenantQuery { tenant: Some(tenant.to_owned()) }, |list| {
+            let mut is_marked = false;
+            for rule in list.rules {
+                let is_meant = std::mem::replace(&mut is_marked, is_literal_mark(&rule));
+                if !is_meant && needs_literal_mark(&rule) {
+                    doubtful.push(rule);
+                }
+            }
+        })?;
+        for rule in doubtful {
+            let text = format!(
+                "{rule:?} of {tenant:?} looks like a mistake. It stays, but cannot be set again: correct it, or put \
+                 the line `# literal` before it"
+            );
+            self.report.push(("rules", Verdict::Warn(text)));
+        }
         Ok(())
     }
 

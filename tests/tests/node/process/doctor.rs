@@ -175,3 +175,12 @@ fn a_removed_key_hides_no_warning_about_logins() {
     assert_line(&report, "FAIL  configuration", "metrics_need_key");
     assert_line(&report, "warn  logins", "audience");
 }
+
+#[test]
+fn a_tenant_whose_plan_is_missing_is_named() {
+    let broker = Broker::start(1, "[tenant.acme]\nplan = 'small'");
+    let mut bifroctl = Command::new(bifro_tests::process::binaries().join("bifroctl"));
+    bifroctl.args(["doctor", "--url", &broker.address("admin").to_string()]).current_dir(&broker.dir);
+    let report = String::from_utf8(bifroctl.output().expect("it runs").stdout).expect("text");
+    assert_line(&report, "FAIL  plan", "no plan \"small\"");
+}
