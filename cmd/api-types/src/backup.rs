@@ -98,6 +98,8 @@ pub struct BackupPage {
     /// `connection` or `record`.
     #[cfg_attr(test, schema(value_type = Vec<serde_json::Value>))]
     pub entries: Vec<BackupEntry>,
+    /// Which acknowledged messages the backup may lack, and the remedy. Usually there are none.
+    pub lacks: Option<String>,
     /// None on the last page.
     pub next_cursor: Option<String>,
 }

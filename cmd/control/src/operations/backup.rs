@@ -7,7 +7,7 @@
 //!
 //! A page is complete or fails, and can be asked for again.
 
-use super::backup_rounds::Round;
+use super::backup_rounds::{Next, Round};
 use super::connection_backup::{ConnectionOffset, export_connections};
 use super::delayed_backup::{DelayedOffset, export_delayed};
 use super::delayed_walk::survey;
@@ -57,6 +57,8 @@ const LAST_BACKUP: &str = "backup/last";
 const READ_AT_ONCE: usize = 256;
 /// What an entry or a message counts towards the size of a page, besides its text.
 const OVERHEAD_BYTES: usize = 200;
+/// A page of the sessions that begins here is empty.
+const AFTER_ALL_RANGES: Part = Part::Range { range: u16::MAX, node: Some(u64::MAX) };
 
 calls! { ExportSessions = "export_sessions", ExportRetained = "export_retained" }
 
@@ -83,17 +85,23 @@ pub async fn read_backup(control: Arc<Control>, who: Principal, query: BackupQue
         (false, false) => FORMAT,
     };
     let mut next = rest.or_else(|| stages(sources_first, only).skip_while(|it| discriminant(it) != stage).nth(1));
+    let mut lacks = None;
     if sources_first && was_of_sessions != next.as_ref().is_some_and(Position::is_of_sessions) {
-        if !was_of_sessions {
+        let sessions_from = |part| Some(Position::Sessions(part, SessionOffset::default()));
+        if was_of_sessions {
+            match round.end(&control, only).await? {
+                Next::Wait(same) => (round, next) = (same, sessions_from(AFTER_ALL_RANGES)),
+                Next::Repeat(repeat) => (round, next) = (repeat, sessions_from(Part::Range { range: 0, node: None })),
+                Next::GoOn(gap) => lacks = gap,
+            }
+        } else {
             round = Round::first(&control, only).await?;
-        } else if let Some(repeat) = round.end(&control, only).await? {
-            (round, next) = (repeat, stages(sources_first, only).find(Position::is_of_sessions));
         }
     }
     let next = next
         .map(|position| if sources_first { Cursor::SourcesFirst { position, round } } else { Cursor::Of0_5(position) });
     let next_cursor = next.map(|next| control.cursors.write("backup", &next));
-    Ok(BackupPage { cluster: cluster_name(&control).await?, format, entries, next_cursor })
+    Ok(BackupPage { cluster: cluster_name(&control).await?, format, entries, lacks, next_cursor })
 }
 
 /// The seed is drawn when a cluster, or a single node, begins with empty disks. A copy has the same seed.

@@ -3,6 +3,9 @@
 //! A member whose session ends hands its messages to other members, which the backup may have read already. So the
 //! nodes count these hand-backs, and the backup compares the counts before and after it reads the sessions. A restore
 //! replaces a session with its later copy.
+//!
+//! One tenant must not keep the others from having a backup. So if its messages never rest, or stay between two
+//! members, the backup goes on, and says what it may lack.
 
 use super::Answer;
 use crate::Control;
@@ -16,9 +19,13 @@ use bifro_core::timing::api::SHARD_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// How often the members are read again before the backup fails.
-const REPEATS_MAX: u8 = 20;
+/// How often the members are read again at most.
+const REPEATS_MAX: u8 = 10;
+/// How often a backup waits for messages that are between two members, and how long each time.
+const WAITS_MAX: u8 = 30;
+const WAIT: Duration = Duration::from_secs(1);
 
 calls! { CountHandBacks = "count_hand_backs" }
 
@@ -26,13 +33,24 @@ calls! { CountHandBacks = "count_hand_backs" }
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Round {
     repeats: u8,
+    waits: u8,
     /// The [`fingerprint`] at its beginning.
     began_with: u64,
 }
 
+/// What a backup does when it has read the sessions.
+#[derive(Debug)]
+pub(super) enum Next {
+    /// It ends this round again, on the next page.
+    Wait(Round),
+    Repeat(Round),
+    /// It goes on with its next part. The text says what it may lack.
+    GoOn(Option<String>),
+}
+
 impl Round {
     pub(super) async fn first(control: &Arc<Control>, only: Option<&str>) -> Answer<Self> {
-        Ok(Self { repeats: 0, began_with: fingerprint(control, only).await? })
+        Ok(Self { began_with: fingerprint(control, only).await?.0, ..Self::default() })
     }
 
     /// Whether it reads only the members of shared groups.
@@ -40,41 +58,44 @@ impl Round {
         self.repeats > 0
     }
 
-    /// Ends this round. Returns the next one, if one is needed.
-    pub(super) async fn end(self, control: &Arc<Control>, only: Option<&str>) -> Answer<Option<Self>> {
-        let began_with = fingerprint(control, only).await?;
-        if began_with == self.began_with {
-            return Ok(None);
+    pub(super) async fn end(self, control: &Arc<Control>, only: Option<&str>) -> Answer<Next> {
+        let (began_with, waiting_in) = fingerprint(control, only).await?;
+        if waiting_in.is_some() && self.waits < WAITS_MAX {
+            tokio::time::sleep(WAIT).await;
+            return Ok(Next::Wait(Self { waits: self.waits + 1, ..self }));
         }
-        if self.repeats >= REPEATS_MAX {
-            return Err(Problem::conflict(
-                "sessions in shared groups keep ending with queued messages, so the backup could miss some: give the \
-                 members a longer session expiry, or make the backup at a quieter time",
-            ));
+        let has_changed = began_with != self.began_with;
+        if has_changed && self.repeats < REPEATS_MAX {
+            return Ok(Next::Repeat(Self { repeats: self.repeats + 1, began_with, ..self }));
         }
-        Ok(Some(Self { repeats: self.repeats + 1, began_with }))
+        Ok(Next::GoOn(match waiting_in {
+            Some(tenant) => Some(format!(
+                "the messages of an ended session of the tenant {tenant:?} that wait for room in its shared group: let \
+                 the members receive their messages, or end their sessions"
+            )),
+            None if has_changed => Some(
+                "messages of shared groups whose sessions keep ending: give the members a longer session expiry"
+                    .to_owned(),
+            ),
+            None => None,
+        }))
     }
 }
 
-/// It changes with each hand-back, and when a process comes or goes, because its count ends with it. Fails while
-/// messages are between two members, where no session shows them.
-async fn fingerprint(control: &Arc<Control>, only: Option<&str>) -> Answer<u64> {
+/// A number that changes with each hand-back, and when a process comes or goes, because its count ends with it. With it
+/// comes a tenant that has messages between two members, where no session shows them.
+async fn fingerprint(control: &Arc<Control>, only: Option<&str>) -> Answer<(u64, Option<String>)> {
     let answers = control.call_all(CountHandBacks(only.map(str::to_owned))).await.answers;
-    if let Some(tenant) = answers.iter().find_map(|(_, counted)| counted.waiting_in.as_ref()) {
-        return Err(Problem::unavailable(format!(
-            "the messages of an ended session of the tenant {tenant:?} wait for another member of its shared group, \
-             and the backup would miss them: let the members receive their messages, or end their sessions"
-        )));
-    }
     let ranges = answers.iter().filter_map(|(_, counted)| counted.replicated).max().unwrap_or(0);
     let served: BTreeSet<u16> = answers.iter().flat_map(|(_, counted)| counted.served.iter().copied()).collect();
     if served.len() < usize::from(ranges) {
         return Err(no_leader());
     }
+    let waiting_in = answers.iter().find_map(|(_, counted)| counted.waiting_in.clone());
     let hashes = answers
         .iter()
         .map(|(node, counted)| keyed_hash(counted.offered, &[&node.id.0.to_le_bytes(), &node.nonce.to_le_bytes()]));
-    Ok(hashes.fold(0, u64::wrapping_add))
+    Ok((hashes.fold(u64::from(waiting_in.is_some()), u64::wrapping_add), waiting_in))
 }
 
 /// Asks a node for the hand-backs of one tenant, or of all.

@@ -66,6 +66,9 @@ pub(super) struct Contents {
     /// Which cluster it is of. Releases before 0.6 do not say that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) cluster: Option<String>,
+    /// What it may lack. Only known while it is written.
+    #[serde(skip)]
+    pub(super) lacks: Option<String>,
     sessions: usize,
     subscriptions: usize,
     queued: usize,

@@ -86,8 +86,16 @@ fn record(endpoint: &Endpoint, progress: &mut Progress<'_>, contents: &Contents)
 }
 
 impl BackupArgs {
-    /// Saves one tenant, or all.
+    /// Saves one tenant, or all. A backup that may lack messages is kept, but the command fails.
     pub(super) fn save(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Contents, CtlError> {
+        let contents = self.write(shell, tenant)?;
+        if let Some(lacks) = &contents.lacks {
+            return Err(shell.endpoint.fault(format!("the backup is saved, but it may lack {lacks}")));
+        }
+        Ok(contents)
+    }
+
+    fn write(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Contents, CtlError> {
         // A wrong address or key is reported at once. The pages are complete or fail, whatever this answer lacks.
         shell.endpoint.send(Whoami, &Query(Nothing {}))?;
         let first = FirstPage::read(shell, tenant)?;
@@ -187,6 +195,7 @@ fn copy(
         format: u32,
         #[serde(borrow)]
         entries: &'a RawValue,
+        lacks: Option<String>,
         next_cursor: Option<String>,
     }
     let mut contents = Contents::default();
@@ -199,9 +208,13 @@ fn copy(
         let unreadable = |error| {
             endpoint.fault(format!("its backup is not understood ({error}): is this bifroctl older than the node?"))
         };
-        let Page { cluster, format, entries, next_cursor } = serde_json::from_str(&answer).map_err(unreadable)?;
+        let Page { cluster, format, entries, lacks, next_cursor } =
+            serde_json::from_str(&answer).map_err(unreadable)?;
         if cluster.is_some() && first.cluster.is_some() && cluster != first.cluster {
             return Err(endpoint.fault("it has become another cluster during the backup".to_owned()));
+        }
+        if lacks.is_some() {
+            contents.lacks = lacks;
         }
         let mut write = |page: &str| {
             contents.count(page).map_err(unreadable)?;
