@@ -377,7 +377,7 @@ fn rules_that_are_found_say_what_rules_that_are_gone_through_say() {
     for seed in 0..3_000 {
         let mut rng = Prng::new(seed);
         let (lines, rules): (Vec<String>, Vec<Walked>) = (0..30).map(|_| some_rule(&mut rng)).unzip();
-        let acl = acl(&lines.concat());
+        let acl = acl(&format!("# literal\n{}", lines.join("# literal\n")));
         for _ in 0..20 {
             let topic = some_levels(&mut rng, &["a", "b", "$a", "+", ""], &["a", "b", "$a", "+", "#", "xa", ""]);
             let mut client = client(pick(&mut rng, &NAMES), pick(&mut rng, &NAMES));

@@ -21,6 +21,7 @@ fn a_session_reattaches_only_with_the_current_rights_however_long_that_takes() {
     let mut node = Node::new(Setup::default());
     node.persistent(0, "c");
     node.reload(Behind);
+    node.settle();
     let broker = &mut node.brokers[0];
     let slot =
         (0..broker.clients.conns.bound()).find_map(|place| broker.clients.conns.at(place)).expect("it is connected");
