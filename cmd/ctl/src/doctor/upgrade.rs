@@ -9,7 +9,7 @@ use bifro_api_types::clients::Selector;
 use bifro_api_types::connectors::route::ListConnectors;
 use bifro_api_types::plans::route::ListPlans;
 use bifro_api_types::queues::route::ListQueues;
-use bifro_api_types::queues::{Queue, QueuesQuery};
+use bifro_api_types::queues::{DeclaredIn, Queue, QueuesQuery};
 use bifro_api_types::request::{LIMIT_MAX, Nothing, Paged, Paging, Query};
 use bifro_api_types::rules::route::{CheckAccess, ListRules};
 use bifro_api_types::rules::{AccessAction, AccessQuery, RuleScope};
@@ -22,6 +22,7 @@ use bifro_api_types::tenants::route::ListTenants;
 use bifro_api_types::{Endpoint as Route, Page};
 use bifro_config::Loaded;
 use bifro_core::queue::WORKER_PREFIX;
+use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_mqtt::topic::{WorkerFilter, stored_form};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,9 +95,16 @@ impl Cluster<'_> {
     }
 
     fn check_connectors(&mut self) -> Result<(), CtlError> {
-        let mut found = Vec::new();
+        let (mut found, loaded) = (Vec::new(), self.loaded);
         self.for_each(ListConnectors, &QueuesQuery { tenant: None }, |connector| {
-            let Queue { tenant, name, .. } = connector.queue;
+            let Queue { tenant, name, declared_in, .. } = connector.queue;
+            // The file that is checked here replaces the declaration that the running node has read.
+            let mut of_file = loaded.queues.connector.iter();
+            if declared_in == DeclaredIn::File
+                && of_file.any(|it| it.name == name && it.tenant.as_deref().unwrap_or(DEFAULT_TENANT) == tenant)
+            {
+                return;
+            }
             for mistake in bifro_connect::mistakes(&connector.config) {
                 let text = format!("{name:?} of {tenant:?} would be held: {}: {}", mistake.key, mistake.problem);
                 found.push(("connector", Verdict::Fail(text)));
