@@ -165,13 +165,18 @@ impl Router {
     }
 
     /// Keeps the messages that wait for blobs or for room, and those behind them, from being late.
+    #[inline]
     pub(super) fn report_payload_progress(&mut self, driver: &mut impl Driver) {
         if self.payload_waits.next_timeout().is_some_and(|at| at <= driver.now()) {
-            self.payload_waits.report_at = driver.now() + PROGRESS_INTERVAL;
-            let publishers = BTreeSet::from_iter(self.payload_waits.places.keys().map(|place| place.publisher()));
-            let waiting =
-                Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.fifos.publishes_of(publisher)));
-            waiting.into_iter().for_each(|id| self.note_progress(id, driver));
+            self.note_payload_progress(driver);
         }
+    }
+
+    #[inline(never)]
+    fn note_payload_progress(&mut self, driver: &mut impl Driver) {
+        self.payload_waits.report_at = driver.now() + PROGRESS_INTERVAL;
+        let publishers = BTreeSet::from_iter(self.payload_waits.places.keys().map(|place| place.publisher()));
+        let waiting = Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.fifos.publishes_of(publisher)));
+        waiting.into_iter().for_each(|id| self.note_progress(id, driver));
     }
 }

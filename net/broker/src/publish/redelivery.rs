@@ -127,10 +127,15 @@ impl Router {
         matches!(self.internals.get(&id), Some(InternalPublish { purpose: Purpose::HandBack(..), .. }))
     }
 
+    #[inline]
     pub(super) fn continue_redelivery(&mut self, driver: &mut impl Driver) {
-        if self.redeliveries.next_timeout().is_none_or(|at| at > driver.now()) {
-            return;
+        if self.redeliveries.next_timeout().is_some_and(|at| at <= driver.now()) {
+            self.redeliver_due(driver);
         }
+    }
+
+    #[inline(never)]
+    fn redeliver_due(&mut self, driver: &mut impl Driver) {
         for (to, internal) in self.redeliveries.open(driver) {
             let (tenant, message) = (internal.tenant, internal.message.clone());
             let id = self.begin_internal(internal, driver);

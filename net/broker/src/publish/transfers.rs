@@ -102,9 +102,13 @@ impl Router {
     /// Answers the leaders that may go on, and routes what has waited long enough. Offers are older than the FIFOs.
     #[inline]
     pub(super) fn continue_transfers(&mut self, driver: &mut impl Driver) {
-        if self.transfers.next_timeout().is_none_or(|at| at > driver.now()) {
-            return;
+        if self.transfers.next_timeout().is_some_and(|at| at <= driver.now()) {
+            self.check_transfers(driver);
         }
+    }
+
+    #[inline(never)]
+    fn check_transfers(&mut self, driver: &mut impl Driver) {
         (self.transfers.check_at, self.transfers.offered_bytes) = (driver.now() + TRANSFER_CHECK_INTERVAL, 0);
         take(&mut self.transfers.settling).into_iter().for_each(|settling| self.try_settle(settling, driver));
         take(&mut self.transfers.offers).into_iter().for_each(|offer| self.offer(offer, driver));

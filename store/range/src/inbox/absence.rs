@@ -44,9 +44,17 @@ fn key(slot: Slot) -> Key {
 
 impl Inbox {
     /// Writes the record, unless the client is connected or the session has one.
+    #[inline]
     pub(super) fn record_absence(&mut self, accounts: &mut Accounts) {
-        let is_due = matches!(self.presence, Presence::Detached { .. }) && !self.activity.absence.is_recorded;
-        let Some(changes) = accounts.changes.as_mut().filter(|_| is_due) else { return };
+        let is_absent = matches!(self.presence, Presence::Detached { .. });
+        if accounts.is_durable() && is_absent && !self.activity.absence.is_recorded {
+            self.write_absence(accounts);
+        }
+    }
+
+    #[cold]
+    fn write_absence(&mut self, accounts: &mut Accounts) {
+        let changes = accounts.changes.as_mut().expect("the table is durable");
         self.activity.to_mut().absence.is_recorded = true;
         changes.put(&key(self.slot), false, |out| {
             let mut writer = Writer::dated(out, accounts.calendar);

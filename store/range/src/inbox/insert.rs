@@ -116,7 +116,9 @@ impl InboxTable {
             if inbox.deadline != inbox.next_deadline() {
                 self.set_deadline(slot);
             }
-            behind.extend(self.lag(now, &window, slot, effects));
+            if let Some(lag) = self.lag(now, &window, slot, effects) {
+                behind.push(lag);
+            }
         }
         self.accounts.release_place(stored);
         if kept > 0 && !is_refused {
@@ -233,7 +235,9 @@ impl Inbox {
             // [MQTT5-3.3.1-12] [MQTT5-3.3.1-13] [MQTT-3.3.1-9]
             delivery.retain |= options.retain_as_published && message.retain();
             // Each matching subscription adds its identifier, equal ones repeated [MQTT5-3.3.4-3] [MQTT5-3.3.4-4].
-            delivery.subscription_ids.extend(options.subscription_id);
+            if let Some(id) = options.subscription_id {
+                delivery.subscription_ids.push(id);
+            }
             delivery.check &= options.check_deliveries;
             if subscription.is_shared() {
                 delivery.shared.push(subscription.target());

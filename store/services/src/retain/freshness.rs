@@ -50,9 +50,15 @@ impl Freshness {
     #[inline]
     pub(super) fn follow_leases(&mut self, links: &Links, now: Instant, unsynced: &[NodeIdx]) {
         if links.is_clustered() && (self.met_at.is_none() || self.unsynced != unsynced) {
-            unsynced.clone_into(&mut self.unsynced);
-            self.review(links, now);
+            self.note_leases(links, now, unsynced);
         }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn note_leases(&mut self, links: &Links, now: Instant, unsynced: &[NodeIdx]) {
+        unsynced.clone_into(&mut self.unsynced);
+        self.review(links, now);
     }
 
     /// Whether a comparison has finished over the link from a peer to a shard of this node.
