@@ -45,6 +45,8 @@ fn the_largest_payload_that_a_node_accepts_goes_to_the_others() {
     let nodes = cluster_with(2, "[tenant_defaults]\npayload_bytes_max = 15728640");
     let larger = serde_json::json!({ "tenant": "default", "settings": { "payload_bytes_max": 16 << 20 } });
     assert_eq!(bifro_tests::api::Api::of(&nodes[0]).refusal("PATCH /tenant", &larger).0, 400);
+    let plan = serde_json::json!({ "plan": "large", "settings": larger["settings"] });
+    assert_eq!(bifro_tests::api::Api::of(&nodes[0]).refusal("PATCH /plan", &plan).0, 400);
     let mut subscriber = Client::connect(nodes[1].tcp(), Version::V5, "s");
     subscriber.subscribe("t", QoS::AtLeastOnce);
     let (mut publisher, connack) = Client::connect_with(nodes[0].tcp(), &ConnectOptions::new(Version::V5, "p"));

@@ -51,6 +51,7 @@ async fn write_plan(control: &Arc<Control>, plan: &str, changes: Overrides) -> A
     if let Some(tenant) = policies.on_plan(plan).pop_first().filter(|_| all.is_empty()) {
         return Err(Problem::conflict(format!("the tenant {tenant:?} has this plan: give it another one first")));
     }
-    policies.check_plan(all).map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
+    let checked = policies.check_plan(all).and_then(|()| policies.check_payloads(&changes));
+    checked.map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
     Ok(Changed::of(changes.len(), replication::write(control, setting_records(PLANS, plan, changes)).await?))
 }

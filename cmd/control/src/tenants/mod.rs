@@ -254,8 +254,8 @@ impl Policies {
         check(&layers.file.policy(tenant).0, all)
     }
 
-    /// Checks that changes, which are valid in themselves, leave none of a tenant's settings without effect.
-    pub(crate) fn check_effects(&self, tenant: &str, changes: &Overrides) -> Result<(), InvalidSetting> {
+    /// Refuses a new limit for payloads that a cluster cannot carry.
+    pub(crate) fn check_payloads(&self, changes: &Overrides) -> Result<(), InvalidSetting> {
         let is_too_large = |key: &&str| changes.get(*key).and_then(Value::as_u64) > Some(FORWARDED_PAYLOAD_MAX.into());
         if self.is_clustered
             && let Some(key) = ["payload_bytes_max", "will_bytes_max"].into_iter().find(is_too_large)
@@ -263,6 +263,12 @@ impl Policies {
             let problem = format!("a larger message cannot go to other nodes: set at most {FORWARDED_PAYLOAD_MAX}");
             return Err((key.to_owned(), problem));
         }
+        Ok(())
+    }
+
+    /// Checks that changes, which are valid in themselves, leave none of a tenant's settings without effect.
+    pub(crate) fn check_effects(&self, tenant: &str, changes: &Overrides) -> Result<(), InvalidSetting> {
+        self.check_payloads(changes)?;
         let new_plan = changes.get("plan").and_then(Value::as_str);
         let mut all = new_plan.and_then(|plan| self.read().plans.get(plan).cloned()).unwrap_or_default();
         all.extend(changes.clone());
