@@ -74,14 +74,23 @@ export const Queues = ({ parameters }) => html`
   </div>
 `;
 
-function askToReplay(queue, onDone) {
+const overwriting = () => html`
+  <label><input type="checkbox" name="overwrite" /> Allow old messages to replace newer rows of an upsert</label>
+`;
+
+function askToReplay(queue, mayOverwrite, onDone) {
   ask({
     title: "Replay the dead letters?",
-    body: html`<p>They move to the end of the backlog, with new ids. Those that fail again come back here.</p>`,
+    body: html`
+      <p>They move to the end of the backlog, with new ids. Those that fail again come back here.</p>
+      ${mayOverwrite && overwriting()}
+    `,
     verb: "Replay",
     isHarmless: true,
-    run: async () =>
-      `Replayed ${count((await send("post", "/queue/replay", queue).finally(onDone)).count, "message")}.`,
+    run: async ({ overwrite }) => {
+      const request = { ...queue, overwrite_newer: Boolean(overwrite) };
+      return `Replayed ${count((await send("post", "/queue/replay", request).finally(onDone)).count, "message")}.`;
+    },
   });
 }
 
@@ -112,12 +121,14 @@ function askToReplayKept(queue, onDone) {
       <p>They get new ids, so their receiver handles them a second time. Newer messages wait behind them.</p>
       <${Period} />
       <${Field} label="Copy to another queue or connector (optional)"><input name="into" autocomplete="off" /><//>
+      ${overwriting()}
     `,
     verb: "Send again",
-    run: async ({ seconds, time, into }) => {
+    run: async ({ seconds, time, into, overwrite }) => {
       const since = new Date(time ?? now - seconds * 1000).toISOString();
       // After a failure, the same answers continue the same replay.
-      const request = { ...queue, since, into: into || null, id: `${now} ${since}` };
+      const id = `${now} ${since}`;
+      const request = { ...queue, since, into: into || null, id, overwrite_newer: Boolean(overwrite) };
       for (;;) {
         const progress = await send("post", "/queue/replay/kept", request).finally(onDone);
         if (progress.done) return `Replayed ${count(progress.count, "message")}.`;
@@ -153,8 +164,8 @@ export function Queue({ parameters: { tenant, name } }) {
   // Only the platform decides what a connector delivers.
   const mayReplay = who.mayOperate && !(queue.connector && who.tenant);
   const keeps = Boolean(queue.config?.keep_s || queue.kept);
-  const replay =
-    mayReplay && queue.dead_letters > 0 && html`<button onClick=${() => askToReplay(query, reload)}>Replay</button>`;
+  const onReplay = () => askToReplay(query, queue.connector === "postgres", reload);
+  const replay = mayReplay && queue.dead_letters > 0 && html`<button onClick=${onReplay}>Replay</button>`;
   const [letters, version] = [{ ...query, dead: true }, queue.dead_letters > 0];
   return html`
     <${Failure} problem=${problem} />
