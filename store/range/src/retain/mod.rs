@@ -270,7 +270,14 @@ impl RetainTable {
         let view = message.view();
         let (old_bytes, seen) =
             self.entry(tenant.idx, view.topic).map(|(_, entry)| (entry.bytes(), entry.version)).unzip();
-        let version = self.next_version(as_of, seen.or_else(|| self.cleared_version(tenant.idx, view.topic)));
+        let mut version = self.next_version(as_of, seen.or_else(|| self.cleared_version(tenant.idx, view.topic)));
+        if as_of != now
+            && let Some(me) = self.me
+        {
+            // A node that was in step at that time has not had the message. So it must not know its origin, or it would
+            // take the message for a deleted one: see `horizon`.
+            version.node = NodeId(!me.0);
+        }
         let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
         if view.payload_bytes() == 0 || view.expiry_at.is_some_and(|at| at <= now) {
             self.clear(tenant.idx, retained, version);

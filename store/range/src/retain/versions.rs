@@ -30,7 +30,7 @@ const RESTART_MIN: core::time::Duration = core::time::Duration::from_millis(10);
 pub struct Version {
     /// Unix time in microseconds, raised if necessary to exceed the previous version.
     pub at: u64,
-    /// The node where the message was published.
+    /// The node where the message was published. A late will has the complement of that id.
     pub node: NodeId,
 }
 

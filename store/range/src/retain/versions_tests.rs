@@ -201,6 +201,22 @@ fn without_its_tombstone_a_message_counts_as_deleted_only_if_the_table_must_have
 }
 
 #[test]
+fn a_late_will_that_is_dated_before_an_absence_does_not_count_as_deleted() {
+    let (mut away, mut other) = (Node::new(1), Node::new(2));
+    away.table.note_in_step(at(100_000), &[NodeId(2)]);
+    away.set(at(300_000), "a", "");
+    away.table.handle_timeout(at(300_000) + RETAINED_CLEARED_FOR + RETAINED_EXPIRY_GRAIN, &mut vec![]);
+    other.set(at(0), "old", "x");
+    let will = message("status", "offline", None);
+    other.table.set_late_will(at(200_000), at(0), &other.tenant, &tests::publisher(), &will).expect("no quota");
+    let was_deleted = |topic: &str| {
+        let version = other.table.version(TenantIdx(0), topic).expect("it was set");
+        away.table.was_deleted(NodeId(2), TenantIdx(0), topic, version)
+    };
+    assert_eq!([was_deleted("old"), was_deleted("status")], [true, false]);
+}
+
+#[test]
 fn a_stop_of_all_nodes_for_weeks_makes_no_missed_message_count_as_deleted() {
     let (mut one, other) = (Node::new(1), NodeId(2));
     one.set(at(0), "kept", "x");
