@@ -1,6 +1,6 @@
 //! A backup of a cluster under load, restored into clusters of other sizes.
 
-use super::replication::{replicated, resume};
+use super::replication::{replicated, replicated_with, resume};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
@@ -100,6 +100,24 @@ fn messages_that_an_ending_member_hands_to_one_that_was_read_already_are_in_the_
         query = json!({ "cursor": cursor });
     }
     assert_eq!((0..40).find(|n| !saved.contains(&format!("\"t/{n}\""))), None);
+}
+
+#[test]
+fn a_backup_that_lacks_the_messages_for_a_full_group_is_saved_and_fails() {
+    let nodes = replicated_with(1, "[tenant_defaults]\ninbox_messages_max = 4\n");
+    let (api, file) = (Api::of(&nodes[0]), nodes[0].dir.join("backup").to_string_lossy().into_owned());
+    for member in ["first", "second"] {
+        let mut client = resume(&nodes[0], member).0;
+        client.subscribe("$share/g/t", QoS::AtLeastOnce);
+        client.disconnect();
+    }
+    for _ in 0..8 {
+        api.ok("POST /publish", &json!({ "topic": "t", "qos": 1 }));
+    }
+    api.ok("DELETE /session", &json!({ "client_id": "first" }));
+    let error = api.ctl(&["backup", &file], 1);
+    assert!(error.contains("the backup is saved, but it may lack") && error.contains("\"default\""), "{error}");
+    api.ctl(&["verify", &file], 0);
 }
 
 #[test]
