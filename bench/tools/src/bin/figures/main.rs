@@ -43,7 +43,10 @@ struct Row {
 
 impl Row {
     fn new(what: impl Into<String>, figure: impl Into<String>) -> Self {
-        Self { what: what.into(), figure: figure.into() }
+        let row = Self { what: what.into(), figure: figure.into() };
+        // The table comes at the end, which may be an hour later.
+        eprintln!("{}: {}", row.what, row.figure);
+        row
     }
 }
 
