@@ -125,6 +125,9 @@ impl Removals {
 impl Host {
     /// Deletes the replicas whose own log shows their removal.
     pub(super) fn remove_leaving(&mut self, now: Instant) {
+        if self.removals.leaving.is_empty() {
+            return;
+        }
         let node = self.genesis.node;
         for (id, ask_at) in std::mem::take(&mut self.removals.leaving) {
             let Some(group) = self.multi.group(id).filter(|group| !group.membership().contains(node)) else { continue };
@@ -161,6 +164,9 @@ impl Host {
 
     /// Deletes the replicas that were created by a stale message.
     pub(super) fn remove_unproven(&mut self, now: Instant) {
+        if self.removals.unproven.is_empty() {
+            return;
+        }
         for id in std::mem::take(&mut self.removals.unproven) {
             match self.unproven_deadline(id) {
                 None => {}
