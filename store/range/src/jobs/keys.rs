@@ -2,7 +2,7 @@
 //!
 //! Keys are hashed. Two keys with the same hash only wait for each other.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::Share;
 
@@ -10,14 +10,26 @@ pub(super) fn key_of(share: Share, topic: &str) -> u64 {
     keyed_hash(0, &[share.key(topic).as_bytes()])
 }
 
-/// The open jobs of a partition, each as its key and its ordinal.
+/// The open jobs of a partition, each as its ordinal.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    waiting: BTreeSet<(u64, u64)>,
-    /// The jobs that are with a worker, pause before a retry, or become dead letters. Their keys are not free.
-    binding: BTreeSet<(u64, u64)>,
+    by_hash: BTreeMap<u64, Key>,
     /// The first waiting job of each free key.
     ready: BTreeSet<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Key {
+    /// In ascending order.
+    waiting: VecDeque<u64>,
+    /// The number of jobs that are with a worker, pause before a retry, or become dead letters.
+    binding: usize,
+}
+
+impl Key {
+    fn ready(&self) -> Option<u64> {
+        self.waiting.front().copied().filter(|_| self.binding == 0)
+    }
 }
 
 /// What a job means for its key.
@@ -28,34 +40,36 @@ pub(super) enum Claim {
     None,
 }
 
-fn of_key(jobs: &BTreeSet<(u64, u64)>, key: u64) -> impl Iterator<Item = u64> {
-    jobs.range((key, 0)..=(key, u64::MAX)).map(|&(_, ordinal)| ordinal)
-}
-
 impl Keys {
     pub(super) fn next_ready(&self) -> Option<u64> {
         self.ready.first().copied()
     }
 
     pub(super) fn first_waiting(&self, key: u64) -> Option<u64> {
-        of_key(&self.waiting, key).next()
+        self.by_hash.get(&key)?.waiting.front().copied()
     }
 
-    pub(super) fn set(&mut self, key: u64, ordinal: u64, claim: Claim) {
-        if let Some(first) = self.first_waiting(key) {
-            self.ready.remove(&first);
-        }
-        let job = (key, ordinal);
-        if !self.waiting.remove(&job) {
-            self.binding.remove(&job);
-        }
-        match claim {
-            Claim::Waits => _ = self.waiting.insert(job),
-            Claim::Binds => _ = self.binding.insert(job),
+    pub(super) fn change(&mut self, hash: u64, ordinal: u64, from: Claim, to: Claim) {
+        let key = self.by_hash.entry(hash).or_default();
+        let was_ready = key.ready();
+        match from {
+            Claim::Waits => _ = key.waiting.remove(key.waiting.binary_search(&ordinal).expect("the job has waited")),
+            Claim::Binds => key.binding -= 1,
             Claim::None => {}
         }
-        if of_key(&self.binding, key).next().is_none() {
-            self.ready.extend(self.first_waiting(key));
+        match to {
+            Claim::Waits => key.waiting.insert(key.waiting.partition_point(|&other| other < ordinal), ordinal),
+            Claim::Binds => key.binding += 1,
+            Claim::None => {}
+        }
+        if was_ready != key.ready() {
+            if let Some(first) = was_ready {
+                self.ready.remove(&first);
+            }
+            self.ready.extend(key.ready());
+        }
+        if key.waiting.is_empty() && key.binding == 0 {
+            self.by_hash.remove(&hash);
         }
     }
 }

@@ -42,8 +42,10 @@ impl Member {
         self.window.min(self.offered).into()
     }
 
-    fn has_room(&self) -> bool {
-        self.has_answered && self.suspects == 0 && self.keys.len() < self.keys_max()
+    /// Its place in [`Pool::free`], if it has room.
+    fn place(&self, worker: WorkerRef) -> Option<(usize, Turn, WorkerRef)> {
+        let has_room = self.has_answered && self.suspects == 0 && self.keys.len() < self.keys_max();
+        has_room.then_some((self.keys.len(), self.turn, worker))
     }
 }
 
@@ -97,9 +99,14 @@ impl Pool {
         self.given += 1;
         let turn = Turn { at: now, number: self.given };
         self.change(worker, |member| {
-            *member.keys.entry(key).or_default() += 1;
+            let jobs = member.keys.entry(key).or_default();
+            *jobs += 1;
+            // A run takes one turn.
+            if *jobs == 1 {
+                member.turn = turn;
+            }
             member.suspects += usize::from(is_suspect);
-            (member.turn, member.given_at) = (turn, Some(now));
+            member.given_at = Some(now);
         });
     }
 
@@ -135,19 +142,29 @@ impl Pool {
         self.members.values().any(|member| member.given_at.is_some())
     }
 
-    /// The workers that should return their unsent jobs, because another one has none.
+    /// The workers that should return their unsent jobs, because others have none. Each return makes jobs cross the
+    /// network again, so they are no more than the idle ones. Those that have had their jobs for longest come first.
     pub(super) fn recall(&mut self, now: Instant) -> Vec<WorkerRef> {
-        let has_idle = self.free.first().is_some_and(|&(keys, ..)| keys == 0);
-        let is_due = |at: &mut Instant| has_idle && *at + RECALL_AFTER <= now;
-        self.members.iter_mut().filter_map(|(&worker, it)| it.given_at.take_if(is_due).map(|_| worker)).collect()
+        let idle = self.free.iter().take_while(|&&(keys, ..)| keys == 0).count();
+        let given = self.members.iter().filter_map(|(&worker, member)| Some((member.given_at?, worker)));
+        let due = BTreeSet::from_iter(given.filter(|&(at, _)| at + RECALL_AFTER <= now));
+        let recalled = Vec::from_iter(due.into_iter().take(idle).map(|(_, worker)| worker));
+        for &worker in &recalled {
+            self.change(worker, |member| member.given_at = None);
+        }
+        recalled
     }
 
     fn change(&mut self, worker: WorkerRef, change: impl FnOnce(&mut Member)) {
         let Some(member) = self.members.get_mut(&worker) else { return };
-        self.free.remove(&(member.keys.len(), member.turn, worker));
+        let before = member.place(worker);
         change(member);
-        if member.has_room() {
-            self.free.insert((member.keys.len(), member.turn, worker));
+        let after = member.place(worker);
+        if before != after {
+            if let Some(place) = before {
+                self.free.remove(&place);
+            }
+            self.free.extend(after);
         }
     }
 

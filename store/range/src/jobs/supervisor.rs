@@ -7,11 +7,11 @@
 //! A retired worker offers a window of 0. So a new dispatcher still greets it, and learns what it has done.
 
 use super::keys::key_of;
-use super::limits::{DEADLINE_TICK, FATES_KEPT_FOR};
+use super::limits::{DEADLINE_TICK, FATES_KEPT_FOR, RESTOCK_WITHIN};
 use super::workload::{Task, Workload};
 use super::{DispatcherRef, FromWorker, Job, JobRef, Order, ToWorker};
 use crate::inbox::Mutation;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, NodeIdx, Slot, TenantIdx};
@@ -60,6 +60,9 @@ pub struct Supervisor {
     last_number: u64,
     /// No deadline is earlier.
     check_at: Option<Instant>,
+    /// The connections whose next jobs wait for more answers, and until when.
+    stocked: BTreeSet<Slot>,
+    restock_at: Option<Instant>,
     /// See [`Self::hold`].
     is_held: bool,
     effects: Vec<SupervisorEffect>,
@@ -116,7 +119,13 @@ impl Supervisor {
                 self.end_delivery(now, conn, task, fate);
             }
         }
-        self.send(now, conn);
+        // One write for each job would cost more than all else.
+        if self.workloads.get(&conn).is_some_and(Workload::is_stocked) {
+            self.stocked.insert(conn);
+            self.restock_at.get_or_insert(now + RESTOCK_WITHIN);
+        } else {
+            self.send(now, conn);
+        }
     }
 
     /// Takes an order from a dispatcher on `node`.
@@ -158,7 +167,7 @@ impl Supervisor {
             Order::Recall => self.return_unsent(conn, |task| is_its(task) && !task.job.is_suspect),
             Order::Forget(jobs) => {
                 jobs.iter().for_each(|job| _ = source.fates.remove(job));
-                self.remove_if_done(now, number);
+                return self.remove_if_done(now, number);
             }
         }
         self.send(now, conn);
@@ -193,12 +202,16 @@ impl Supervisor {
     }
 
     /// When [`Self::handle_timeout`] is due.
-    pub const fn next_timeout(&self) -> Option<Instant> {
-        self.check_at
+    #[inline]
+    pub fn next_timeout(&self) -> Option<Instant> {
+        earlier(self.check_at, self.restock_at)
     }
 
-    /// Ends the deliveries that are overdue.
+    /// Sends the jobs that have waited for more answers, and ends the deliveries that are overdue.
     pub fn handle_timeout(&mut self, now: Instant) {
+        if self.restock_at.take_if(|at| *at <= now).is_some() {
+            core::mem::take(&mut self.stocked).into_iter().for_each(|conn| self.send(now, conn));
+        }
         if self.check_at.take_if(|at| *at <= now).is_none() {
             return;
         }

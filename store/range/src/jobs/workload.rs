@@ -7,7 +7,7 @@
 
 use super::Job;
 use super::capacity::Capacity;
-use super::limits::{LEAVING_TIME, STAYING_ANSWERS};
+use super::limits::{LEAVING_TIME, STAYING_ANSWERS, STOCKED_JOBS_MIN};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
@@ -85,6 +85,12 @@ impl Workload {
         let begun = self.sent.iter_mut().map(|sent| &mut sent.task).filter(|task| is_meant(task));
         taken.extend(begun.filter_map(Task::take_rest));
         taken
+    }
+
+    /// Whether the waiting jobs would only queue in the worker, behind more jobs that it handles in order.
+    pub(super) fn is_stocked(&self) -> bool {
+        let is_in_order = self.sent.front().is_some_and(|oldest| self.newest_answered < Some(oldest.ticket));
+        is_in_order && self.sent.len() >= STOCKED_JOBS_MIN && (1..self.sent.len()).contains(&self.waiting.len())
     }
 
     /// Sends the next job if there is room for it, and returns its ticket.

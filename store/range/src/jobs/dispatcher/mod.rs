@@ -52,6 +52,16 @@ enum State {
     Dying,
 }
 
+impl State {
+    fn claim(self) -> Claim {
+        match self {
+            Self::Waiting => Claim::Waits,
+            Self::Out { .. } if Mutation::LeaveKeysFree.is_planted() => Claim::None,
+            Self::Out { .. } | Self::Pausing { .. } | Self::Dying => Claim::Binds,
+        }
+    }
+}
+
 /// A job that is not settled.
 #[derive(Debug)]
 struct Open {
@@ -329,7 +339,7 @@ impl Dispatcher {
     fn settle(&mut self, ordinal: u64) {
         let job = self.jobs.remove(&ordinal).expect("only an open job is settled");
         self.leave_state(ordinal, job.key, job.state);
-        self.keys.set(job.key, ordinal, Claim::None);
+        self.keys.change(job.key, ordinal, job.state.claim(), Claim::None);
         self.failing.remove(&ordinal);
         self.dying.remove(&ordinal);
         self.note.settle(ordinal);
@@ -349,19 +359,12 @@ impl Dispatcher {
         let job = self.jobs.get_mut(&ordinal).expect("the indexes have only open jobs");
         let (key, before) = (job.key, core::mem::replace(&mut job.state, state));
         self.leave_state(ordinal, key, before);
-        let claim = match state {
-            State::Waiting => Claim::Waits,
-            State::Out { worker, since, is_alone } => {
-                self.pool.give(since, worker, key, is_alone);
-                if Mutation::LeaveKeysFree.is_planted() { Claim::None } else { Claim::Binds }
-            }
-            State::Pausing { until } => {
-                self.pauses.insert((until, ordinal));
-                Claim::Binds
-            }
-            State::Dying => Claim::Binds,
-        };
-        self.keys.set(key, ordinal, claim);
+        match state {
+            State::Out { worker, since, is_alone } => self.pool.give(since, worker, key, is_alone),
+            State::Pausing { until } => _ = self.pauses.insert((until, ordinal)),
+            State::Waiting | State::Dying => {}
+        }
+        self.keys.change(key, ordinal, before.claim(), state.claim());
     }
 
     /// Checks the invariants.

@@ -1,7 +1,7 @@
 //! How a dispatcher reads its partition, and commits what has become of the jobs. One read and one commit can be open.
 
 use super::{Dispatcher, DispatcherEffect, Open, State};
-use crate::jobs::keys::key_of;
+use crate::jobs::keys::{Claim, key_of};
 use crate::jobs::limits::{COMMIT_INTERVAL, LETTER_BYTES_MAX, LETTERS_RETRY, OPEN_JOBS_MAX, STEP_MAX};
 use crate::jobs::{JobRef, Order, WorkerRef};
 use alloc::collections::BTreeMap;
@@ -143,8 +143,11 @@ impl Dispatcher {
             was_returned: false,
         };
         self.storage.open_bytes += buffer.len();
+        self.keys.change(job.key, ordinal, Claim::None, Claim::Waits);
         self.jobs.insert(ordinal, job);
-        if is_suspect { self.retry_later(now, ordinal, None) } else { self.set_state(ordinal, State::Waiting) }
+        if is_suspect {
+            self.retry_later(now, ordinal, None);
+        }
     }
 
     fn apply_early(&mut self, now: Instant, before: Position) {

@@ -265,3 +265,11 @@ fn large_jobs_go_in_several_orders_and_a_key_stays_in_one() {
     rig.dispatcher.handle_batch(Batch { from: Position::default(), chunks: vec![entries] });
     assert_eq!(rig.advance(0), ["read 6", "w0 takes 0 1", "w0 takes 3 4", "w0 takes 5"]);
 }
+
+#[test]
+fn one_idle_worker_recalls_the_jobs_of_one_busy_worker_at_a_time() {
+    let mut rig = Rig::new(&[1, 1, 1], "ab");
+    assert_eq!(rig.advance(0), ["read 2", "w0 takes 0", "w1 takes 1"]);
+    assert_eq!(rig.advance(100), ["w0 Recall"]);
+    assert_eq!(rig.advance(200), ["w1 Recall"]);
+}

@@ -273,3 +273,14 @@ fn after_a_pause_no_job_is_sent_that_another_worker_may_have_done() {
     assert_eq!(rig.call(|supervisor| supervisor.release(at(0))), ["p0t1: 1 Returned", "p1t1: 7 Returned"]);
     assert_eq!(rig.order(1, 1, Order::Take(vec![job(7)])), ["send [7]"]);
 }
+
+#[test]
+fn a_worker_with_enough_jobs_gets_the_next_ones_together_unless_it_answers_out_of_order() {
+    let mut rig = Rig::new(6, 10);
+    assert_eq!(rig.finish(0, 0, Fate::Done), ["p0t1: 0 Done"]);
+    assert_eq!(rig.finish(2, 1, Fate::Done), ["p0t1: 1 Done", "send [6, 7]"]);
+    assert_eq!(rig.finish(4, 2, Fate::Done), ["p0t1: 2 Done"]);
+    assert_eq!(rig.0.next_timeout(), Some(at(20)));
+    assert_eq!(rig.wait(20), ["send [8]"]);
+    assert_eq!(rig.finish(22, 4, Fate::Done), ["p0t1: 4 Done", "send [9]"]);
+}
