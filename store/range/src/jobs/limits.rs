@@ -56,7 +56,7 @@ pub(super) const LETTERS_RETRY: Duration = Duration::from_secs(1);
 /// A job that has waited this long for a busy worker may move to another one.
 pub(super) const RECALL_AFTER: Duration = Duration::from_millis(100);
 
-/// A worker that answers in order, and still has this many jobs, gets its next ones together in one write.
+/// A worker that answers quickly and in order, and still has this many jobs, gets its next ones together in one write.
 pub(super) const STOCKED_JOBS_MIN: usize = 4;
 
 /// How long these jobs wait at most, because the worker may run its jobs in parallel.

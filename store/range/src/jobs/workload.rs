@@ -7,7 +7,7 @@
 
 use super::Job;
 use super::capacity::Capacity;
-use super::limits::{LEAVING_TIME, STAYING_ANSWERS, STOCKED_JOBS_MIN};
+use super::limits::{LEAVING_TIME, RESTOCK_WITHIN, STAYING_ANSWERS, STOCKED_JOBS_MIN};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
@@ -57,6 +57,8 @@ pub(super) struct Workload {
     tickets_used: u64,
     /// When the client last answered its oldest job.
     advanced_at: Instant,
+    /// Its last answer was for its oldest job, which had taken less than [`RESTOCK_WITHIN`].
+    is_quick: bool,
     newest_answered: Option<InboxSeq>,
     answers: u64,
     /// Known from a suspect, until the worker answers out of order.
@@ -87,10 +89,11 @@ impl Workload {
         taken
     }
 
-    /// Whether the waiting jobs would only queue in the worker, behind more jobs that it handles in order.
+    /// Whether the waiting jobs would only queue in the worker, and more will soon join them. A paced worker must get
+    /// its jobs at once, because their times show its capacity.
     pub(super) fn is_stocked(&self) -> bool {
-        let is_in_order = self.sent.front().is_some_and(|oldest| self.newest_answered < Some(oldest.ticket));
-        is_in_order && self.sent.len() >= STOCKED_JOBS_MIN && (1..self.sent.len()).contains(&self.waiting.len())
+        let has_enough = self.sent.len() >= STOCKED_JOBS_MIN && (1..self.sent.len()).contains(&self.waiting.len());
+        has_enough && self.is_quick && self.capacity.is_none()
     }
 
     /// Sends the next job if there is room for it, and returns its ticket.
@@ -125,6 +128,7 @@ impl Workload {
             self.overdue.retain(|&overdue| overdue != ticket);
             return None;
         };
+        self.is_quick = at == 0 && now.since(self.sent[0].at.max(self.advanced_at)) < RESTOCK_WITHIN;
         if at == 0 {
             self.advanced_at = now;
         }
