@@ -72,10 +72,8 @@ impl InboxTable {
         origin: Option<Origin>,
         effects: &mut Vec<InboxEffect>,
     ) {
-        match origin.map_or(Seen::Never, |origin| self.accounts.seen(&origin)) {
-            Seen::Never => {}
-            Seen::Before => return effects.push(InboxEffect::Inserted { to, result: Ok(()) }),
-            Seen::Late => return effects.push(InboxEffect::Inserted { to, result: Err(PortError::NotOwner) }),
+        if let Some(result) = origin.and_then(|origin| self.answer_to_copy(&origin)) {
+            return effects.push(InboxEffect::Inserted { to, result });
         }
         let mut sorted: SmallVec<(Slot, u32), 8> = SmallVec::from(places);
         let (mut takers, mut is_refused) = (Takers::new(), false);
@@ -133,6 +131,15 @@ impl InboxTable {
         }
         let result = if is_refused { Err(PortError::QuotaExceeded) } else { Ok(()) };
         effects.push(InboxEffect::Inserted { to, result });
+    }
+
+    /// The answer to a message that is not new.
+    fn answer_to_copy(&self, origin: &Origin) -> Option<Result<(), PortError>> {
+        match self.accounts.seen(origin) {
+            Seen::Never => None,
+            Seen::Before => Some(Ok(())),
+            Seen::Late => Some(Err(PortError::NotOwner)),
+        }
     }
 
     /// The standing of a shared group's member if it is worse than `worst`, in which case the member declines the
