@@ -15,7 +15,8 @@
 //! A connection tells the new leader which messages it has, and gets the rest. The leader knows from its records which
 //! sessions had owners, and waits [`REATTACH_WITHIN`](bifro_core::timing::REATTACH_WITHIN) for them. It does the same
 //! when it loses a link from a live node. A connection is closed if the leader refuses it, or if there is no leader
-//! for [`INBOX_ORPHANED_MAX`], or a longer grace. From then on, new connections are refused too.
+//! for [`INBOX_ORPHANED_MAX`], or a longer grace. From then on, new connections are refused too, except just after a
+//! node has returned.
 
 use super::request::RequestKey;
 use super::{Caller, InboxAnswer, InboxRequest, LeaderRequest};
@@ -23,7 +24,7 @@ use crate::context::Context;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::ports::{Completion, PortError};
 use bifro_core::time::Instant;
-use bifro_core::timing::INBOX_ORPHANED_MAX;
+use bifro_core::timing::{FAILOVER, INBOX_ORPHANED_MAX, LINK_IDLE};
 use hashbrown::HashMap;
 use litemap::LiteMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,6 +224,13 @@ impl InboxClient {
         let (Some(held), Some(leader)) = (self.held.remove(&range), self.leader(range)) else { return };
         for (_, request) in held.unsent.iter().filter_map(|key| self.pending.get(key)) {
             leader.send(cx, now, range, request.clone());
+        }
+    }
+
+    /// A node that may lead has come. New connections wait again, for as long as a link and an election may take.
+    pub(super) fn expect_leaders(&mut self, now: Instant) {
+        for (_, deadline) in &mut self.leaderless {
+            deadline.get_or_insert(now + LINK_IDLE + FAILOVER);
         }
     }
 

@@ -166,6 +166,13 @@ impl InboxService {
         self.client.as_ref()?.next_timeout()
     }
 
+    /// See [`InboxClient::expect_leaders`].
+    pub(crate) fn expect_leaders(&mut self, now: Instant) {
+        if let Some(client) = &mut self.client {
+            client.expect_leaders(now);
+        }
+    }
+
     /// Gives up on ranges that have had no leader for too long.
     pub(crate) fn handle_leader_timeout(&mut self, cx: &mut Context, now: Instant) {
         if let Some(client) = &mut self.client {

@@ -8,6 +8,7 @@ use crate::{RangeServices, dict, dist, inbox, leaderships};
 use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
+use bifro_core::roles::Roles;
 use bifro_core::time::{Instant, earlier};
 use std::sync::Arc;
 
@@ -18,6 +19,9 @@ impl RangeServices {
         new.iter().for_each(|&node| self.dist.grants.add_node(node));
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.set_nodes(&self.cx, now, &mut self.inbox, &before);
+        }
+        if new.iter().any(|&node| self.cx.links.node_has_role(node, Roles::INBOX)) {
+            self.inbox.expect_leaders(now);
         }
         self.absences.set_nodes(now, &before, nodes);
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {

@@ -134,27 +134,47 @@ fn with_nobody_to_ask_for_long_nothing_is_set_or_found() {
     );
 }
 
-#[test]
-fn persistent_sessions_are_refused_while_no_node_may_have_them() {
-    let mut cluster = without(1, Roles::INBOX, &[0, 1, 2]);
-    let attach = |cluster: &mut Cluster| {
-        let (req, client, conn) = (cluster.nodes[0].req(), client("c"), conn(ShardId(0), 1));
-        cluster.call(0, ShardId(0), |services, now, tenant| {
-            let terms = AttachTerms { clean_start: false, expiry_s: 60, will: None };
-            services.attach(now, req, conn, &client, tenant, terms);
-        });
-        cluster.run_until_idle();
-        cluster.completed(0).into_iter().find_map(|completion| match completion {
-            Completion::Attached { req: of, result } if of == req => Some(result.map(|_| ())),
-            _ => None,
-        })
-    };
-    assert_eq!(attach(&mut cluster), Some(Ok(())), "where no range is replicated, each node has its own sessions");
+/// Connects a persistent session on the first node. `None` if it waits.
+fn attach(cluster: &mut Cluster) -> Option<Result<(), PortError>> {
+    let (req, client, conn) = (cluster.nodes[0].req(), client("c"), conn(ShardId(0), 1));
+    cluster.call(0, ShardId(0), |services, now, tenant| {
+        let terms = AttachTerms { clean_start: false, expiry_s: 60, will: None };
+        services.attach(now, req, conn, &client, tenant, terms);
+    });
+    cluster.run_until_idle();
+    cluster.completed(0).into_iter().find_map(|completion| match completion {
+        Completion::Attached { req: of, result } if of == req => Some(result.map(|_| ())),
+        _ => None,
+    })
+}
+
+/// From now on, the first node takes its ranges for replicated ones. They never get a leader.
+fn follow_leaders(cluster: &mut Cluster) {
     let tenant = cluster.nodes[0].tenant.clone();
     let fatal = Arc::new(|reason: &str| panic!("{reason}"));
     cluster.nodes[0].shards[0].follow_leaders(Arc::new(move |_| tenant.clone()), fatal, Arc::default());
+}
+
+#[test]
+fn persistent_sessions_are_refused_while_no_node_may_have_them() {
+    let mut cluster = without(1, Roles::INBOX, &[0, 1, 2]);
+    assert_eq!(attach(&mut cluster), Some(Ok(())), "where no range is replicated, each node has its own sessions");
+    follow_leaders(&mut cluster);
     assert_eq!(attach(&mut cluster), Some(Err(PortError::Unavailable)));
     cluster.duties[2] = Duties { is_draining: true, ..Duties::default() };
     cluster.announce_nodes();
     assert_eq!(attach(&mut cluster), None, "one that is to go has them until others come, so a leader is awaited");
+}
+
+#[test]
+fn after_a_long_split_a_connect_waits_for_the_leader_again() {
+    let mut cluster = without(1, Roles::INBOX, &[0]);
+    follow_leaders(&mut cluster);
+    cluster.set_views(|_, _| false);
+    for _ in 0..2 {
+        assert_eq!(attach(&mut cluster), None);
+        cluster.advance(11);
+        assert_eq!(attach(&mut cluster), Some(Err(PortError::Unavailable)), "no leader has come");
+        cluster.announce_nodes();
+    }
 }
