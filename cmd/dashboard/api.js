@@ -179,7 +179,8 @@ export function follow(path, query, onEvent, onState) {
     }
     if (isOver) return;
     onState(problem);
-    const isFinal = problem.status >= 400 && problem.status < 500 && problem.status !== 429;
+    // 403 can pass: the key's tenant may be suspended.
+    const isFinal = problem.status >= 400 && problem.status < 500 && ![403, 429].includes(problem.status);
     if (!isFinal) wait(connect, Math.min(RETRY_MS_MAX, 500 * 2 ** failures++));
   };
   connect();

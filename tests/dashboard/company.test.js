@@ -103,6 +103,8 @@ await step("a sign-in ends with its tenant", async () => {
   tab.forgive(/40[13]/);
   await signInAs("ann", "sessions");
   await tab.sees(/viewer of acme/, page.locator("footer"));
+  await cluster.call("POST", "/tenant/suspend", { tenant: "acme" });
+  await tab.sees("the tenant of this key is suspended");
   assert.ok((await cluster.call("DELETE", "/tenant?tenant=acme")).done);
   assert.equal((await call("GET", "/whoami")).status, 401);
   await tab.sees("You have been signed out");
