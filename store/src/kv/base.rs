@@ -172,6 +172,19 @@ pub trait KvBase: Send + Sync {
         Ok(())
     }
 
+    /// Whether commits leave work for [`Self::merge`].
+    fn wants_merge(&self, _space: SpaceId) -> bool {
+        false
+    }
+
+    /// Merges one part of a large space's files. It may run beside any other call. Returns whether more may be due.
+    ///
+    /// # Errors
+    /// [`KvError::Corrupt`] or an error of the base. The space is then as it was.
+    fn merge(&self, _space: SpaceId) -> Result<bool, KvError> {
+        Ok(false)
+    }
+
     /// Removes a space, durably. Removing what is not there is fine.
     ///
     /// # Errors

@@ -10,6 +10,7 @@
 //! catalog. What the catalog does not name is left over from a crash and dropped at the next start.
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
+use super::compaction::compact_part;
 use super::error::KvError;
 use super::flushing::{CHANGE_BYTES, resident_bytes};
 use super::journal::Journals;
@@ -42,9 +43,11 @@ pub struct FjallConfig {
     pub cache_bytes: u64,
     /// Bytes of checkpoints after which all spaces are flushed to tables.
     pub journal_bytes: u64,
-    /// A checkpoint with this many bytes of values skips the journal.
+    /// A checkpoint with this many bytes of values and deleted keys skips the journal.
     pub table_bytes_min: usize,
-    /// Threads that write checkpoints, and compact their tables.
+    /// A space with more bytes in tables is compacted part by part, beside its checkpoints.
+    pub merged_whole_bytes_max: u64,
+    /// Threads that write checkpoints. Each has a compactor for its large spaces.
     pub committers: usize,
     /// Memtable of one space, flushed when it is reached.
     pub memtable_bytes: u64,
@@ -57,9 +60,10 @@ pub struct FjallConfig {
 impl Default for FjallConfig {
     fn default() -> Self {
         Self {
-            cache_bytes: 64 << 20,
+            cache_bytes: 32 << 20,
             journal_bytes: 128 << 20,
             table_bytes_min: 32 << 10,
+            merged_whole_bytes_max: 256 << 20,
             committers: 2,
             memtable_bytes: 16 << 20,
             files_max: files_cached(u64::MAX),
@@ -478,6 +482,14 @@ impl KvBase for FjallBase {
         let Some(place) = self.inner.place(space) else { return Ok(()) };
         self.inner.check_room(held_bytes(&place.data) as usize, self.inner.config.reserve_bytes)?;
         self.compact_whole(space, &place)
+    }
+
+    fn wants_merge(&self, space: SpaceId) -> bool {
+        self.place_to_merge(space).is_some()
+    }
+
+    fn merge(&self, space: SpaceId) -> Result<bool, KvError> {
+        self.place_to_merge(space).map_or(Ok(false), |place| self.compact_once(space, &place, compact_part))
     }
 
     fn is_reclaim_postponed(&self, space: SpaceId) -> bool {

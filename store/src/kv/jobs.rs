@@ -1,8 +1,8 @@
 //! The blocking side of the engine: jobs for the base, and their runner.
 //!
 //! Reads for clients have several threads, and wait for nothing else. Commits have several too, and a space always uses
-//! the same one. Transfers share one with the reads in the background. In the simulator, jobs wait for
-//! [`JobRunner::step`].
+//! the same one. So do the merges of large spaces. Transfers share one with the reads in the background. In the
+//! simulator, jobs wait for [`JobRunner::step`].
 
 use super::base::{Commit, KvBase, KvInstall, Page, Scan, SpaceId};
 use super::error::KvError;
@@ -30,6 +30,7 @@ pub(super) enum Work {
     Scan { request: u64, scans: Arc<[Scan]>, priority: Priority },
     Commit { buffer: Arc<WriteBuffer>, applied: u64, meta: Arc<[u8]>, rests: bool, opens_view: bool },
     Compact,
+    Merge,
     Drop,
     ReadSnapshot { request: u64, snapshot: KvSnapshot, from: Vec<u8>, bytes_max: usize },
     Install { request: u64, step: InstallStep },
@@ -80,14 +81,16 @@ impl Job {
             Work::Commit { .. } | Work::Compact | Work::Drop => {
                 &queues.commits[self.space.0 as usize % queues.commits.len()]
             }
+            Work::Merge => &queues.merges[self.space.0 as usize % queues.merges.len()],
             Work::Scan { .. } | Work::ReadSnapshot { .. } | Work::Install { .. } | Work::Abandon { .. } => {
                 &queues.transfers
             }
         }
     }
 
-    fn run(self, base: &dyn KvBase) {
+    fn run(self, base: &dyn KvBase, queues: &Queues) {
         let Self { space, work, commits, done_queue } = self;
+        let merge = || Self { space, work: Work::Merge, commits: commits.clone(), done_queue: done_queue.clone() };
         // Loaded before the read, so the result is at least this new.
         let mut seen = commits.load(Ordering::Acquire);
         let answer = match work {
@@ -101,6 +104,9 @@ impl Job {
                 let result = guarded(base, || base.commit(space, commit));
                 if result.is_ok() {
                     seen = commits.fetch_add(1, Ordering::AcqRel) + 1;
+                    if base.wants_merge(space) {
+                        queues.push(merge());
+                    }
                 }
                 let view = |()| guarded(base, || opens_view.then(|| base.view(space)).transpose());
                 let is_rested = rests && !base.is_reclaim_postponed(space);
@@ -109,6 +115,16 @@ impl Job {
             Work::Compact => {
                 if let Err(error) = guarded(base, || base.compact(space)) {
                     tracing::warn!(%space, %error, "replaced records stay on the disk until a later compaction");
+                }
+                return;
+            }
+            // A stop does not wait for merges. The first commit after the start asks for them again.
+            Work::Merge if queues.stopping.load(Ordering::Acquire) => return,
+            Work::Merge => {
+                match guarded(base, || base.merge(space)) {
+                    Ok(true) => queues.push(merge()),
+                    Ok(false) => {}
+                    Err(error) => tracing::warn!(%space, %error, "a compaction has failed, and is tried again later"),
                 }
                 return;
             }
@@ -181,6 +197,8 @@ struct Queues {
     reads_begun: AtomicUsize,
     /// At least one.
     commits: Vec<Queue>,
+    /// One for each of `commits`.
+    merges: Vec<Queue>,
     transfers: Queue,
     watch: Parker,
     /// Each runner ends when its queue is empty.
@@ -192,7 +210,13 @@ struct Queues {
 impl Queues {
     /// Reads first, transfers last.
     fn all(&self) -> impl Iterator<Item = &Queue> {
-        self.reads.iter().chain(&self.commits).chain([&self.transfers])
+        self.reads.iter().chain(&self.commits).chain(&self.merges).chain([&self.transfers])
+    }
+
+    fn push(&self, job: Job) {
+        let queue = job.queue(self);
+        queue.jobs.push(job);
+        queue.parker.ring();
     }
 }
 
@@ -214,8 +238,9 @@ impl JobRunner {
     }
 
     fn new(base: Arc<dyn KvBase>, readers: usize, committers: usize) -> Self {
-        let [reads, commits] = [readers, committers].map(|count| (0..count).map(|_| Queue::default()).collect());
-        let queues = Queues { reads, commits, ..Queues::default() };
+        let [reads, commits, merges] =
+            [readers, committers, committers].map(|count| (0..count).map(|_| Queue::default()).collect());
+        let queues = Queues { reads, commits, merges, ..Queues::default() };
         Self { queues: Arc::new(queues), base, threads: Vec::new(), watchdog: None }
     }
 
@@ -231,6 +256,7 @@ impl JobRunner {
         }
         for committer in 0..committers {
             runner.start("kv-committer", move |queues| &queues.commits[committer])?;
+            runner.start("kv-compactor", move |queues| &queues.merges[committer])?;
         }
         runner.start("kv-transfer", |queues| &queues.transfers)?;
         let (queues, base) = (runner.queues.clone(), runner.base.clone());
@@ -246,7 +272,7 @@ impl JobRunner {
             loop {
                 while let Some(job) = queue.jobs.pop() {
                     queue.progress.fetch_add(1, Ordering::Relaxed);
-                    job.run(&*base);
+                    job.run(&*base, &queues);
                     queue.progress.fetch_add(1, Ordering::Relaxed);
                 }
                 if queues.stopping.load(Ordering::Acquire) {
@@ -271,7 +297,7 @@ impl JobRunner {
         let job = self.queues.all().find_map(|queue| queue.jobs.pop());
         let found = job.is_some();
         if let Some(job) = job {
-            job.run(&*self.base);
+            job.run(&*self.base, &self.queues);
         }
         found
     }
@@ -305,8 +331,6 @@ pub(super) struct JobQueue {
 
 impl JobQueue {
     pub(super) fn push(&self, job: Job) {
-        let queue = job.queue(&self.queues);
-        queue.jobs.push(job);
-        queue.parker.ring();
+        self.queues.push(job);
     }
 }

@@ -1,7 +1,7 @@
 //! Writes a large checkpoint straight into a table.
 //!
 //! fjall's journal would repeat what the Raft log has already, and one lock and one worker serve all its writers. So a
-//! committer writes the table itself, and then runs the [compactions](super::compaction) that are due.
+//! committer writes the table itself, and then sees to the [compactions](super::compaction) that are due.
 //!
 //! The table holds the space's new state too, under [`STATE_KEY`], so that data and applied index cannot part. The
 //! catalog gets the state afterwards, or at the next start.
@@ -35,14 +35,20 @@ fn may_hold_state(space: SpaceId) -> bool {
 impl Inner {
     /// Whether these changes should skip the journal. A table needs several syncs, and brings a compaction nearer.
     pub(super) fn prefers_table(&self, space: SpaceId, place: &Place, changes: &[Change<'_>]) -> bool {
-        let bytes: usize = changes.iter().filter_map(|(_, value)| value.map(<[u8]>::len)).sum();
-        // All committers may compact at once. On a disk without room for that, fjall's one worker does it.
-        let compacted = place.data.tree.disk_space().min(COMPACTION_BYTES_MAX) * self.config.committers as u64;
+        // Deletions count too: the journal and the memtable would hold each of them in memory twice more.
+        let bytes: usize = changes.iter().map(|(key, value)| value.unwrap_or(key).len()).sum();
         // The deletions in the log would be skipped if the catalog called the space empty.
         let needs_state = || !place.state.is_inhabited || changes.iter().any(|(_, value)| value.is_none());
         bytes >= self.config.table_bytes_min
             && (may_hold_state(space) || !needs_state())
-            && free_bytes(&self.path).is_ok_and(|free| free >= self.config.reserve_bytes + compacted)
+            && self.has_room_to_compact(place)
+    }
+
+    /// As many compactions may run at once as there are committers. On a disk without room for that, fjall's one
+    /// worker does them.
+    pub(super) fn has_room_to_compact(&self, place: &Place) -> bool {
+        let compacted = place.data.tree.disk_space().min(COMPACTION_BYTES_MAX) * self.config.committers as u64;
+        free_bytes(&self.path).is_ok_and(|free| free >= self.config.reserve_bytes + compacted)
     }
 
     /// Completes a checkpoint whose table was written just before a crash.

@@ -87,6 +87,8 @@ pub struct Life {
     pub memtable_bytes: u64,
     /// A checkpoint of this size skips the journal.
     pub table_bytes_min: usize,
+    /// A larger range is compacted beside its checkpoints.
+    pub merged_whole_bytes_max: u64,
 }
 
 /// One process.
@@ -135,6 +137,7 @@ impl Life {
             memtable_bytes: pick(&mut rng, &[64 << 10, 1 << 20, 16 << 20]),
             clients: if options.nodes == 1 && seed.is_multiple_of(3) { 3 + rng.below(40) as usize } else { 0 },
             table_bytes_min: pick(&mut rng, &[1, 32 << 10, 32 << 10, usize::MAX]),
+            merged_whole_bytes_max: pick(&mut rng, &[64 << 10, u64::MAX]),
         };
         match options.scenario {
             Some(scenario) => scenario.adapt(life),
@@ -161,6 +164,7 @@ impl Life {
             kv: FjallConfig {
                 memtable_bytes: self.memtable_bytes,
                 table_bytes_min: self.table_bytes_min,
+                merged_whole_bytes_max: self.merged_whole_bytes_max,
                 journal_bytes: 4 * self.memtable_bytes,
                 reserve_bytes: 8 << 20,
                 ..FjallConfig::default()

@@ -2,13 +2,14 @@
 
 use super::damage::copy_dir;
 use super::*;
+use crate::kv::compaction::RUNS_MAX;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use fjall::AbstractTree;
 use std::collections::BTreeMap;
 
 const SPACE: SpaceId = SpaceId(1);
 
-/// Every checkpoint with a value is large.
+/// Every checkpoint with a change is large.
 fn tabled(dir: &Path) -> FjallBase {
     open(dir, 1)
 }
@@ -43,6 +44,18 @@ fn only_small_checkpoints_go_through_the_journal() {
     commit(&base, &[("b", Some("a large value"))], 2);
     assert_eq!(["small", "a large value"].map(|text| journal_has(dir.path(), text)), [true, false]);
     assert_eq!(keys(&base), ["a", "b"]);
+}
+
+#[test]
+fn a_checkpoint_of_many_deletions_skips_the_journal() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = open(dir.path(), 8);
+    commit(&base, &[("first", Some("a large value")), ("second", Some("")), ("third", Some(""))], 1);
+    commit(&base, &[("first", None), ("second", None)], 2);
+    commit(&base, &[("third", None)], 3);
+    assert_eq!(["first", "third"].map(|text| journal_has(dir.path(), text)), [false, true]);
+    drop(base);
+    assert_eq!(keys(&open(dir.path(), 8)), [""; 0]);
 }
 
 #[test]
@@ -82,6 +95,8 @@ fn a_start_completes_a_checkpoint_that_has_only_its_table() {
     assert_eq!(keys(&base), ["b"]);
     assert_eq!(base.state(SPACE).expect("read"), place.state);
     assert_eq!(*base.view(SPACE).expect("there").state(), place.state, "release 0.3 reads only the catalog");
+    drop(base);
+    let base = fjall(crashed.path());
     commit(&base, &[("b", None)], 3);
     drop(base);
     assert_eq!(tabled(crashed.path()).state(SPACE).expect("read").applied, 3, "the older state of the table is unused");
@@ -155,5 +170,44 @@ fn the_files_that_a_compaction_replaces_count_towards_their_deletion() {
     for round in 1..=8 {
         commit(&base, &[(&round.to_string(), Some(&"x".repeat(100_000)))], round);
         assert_eq!(is_flushed(), round == 8, "{round}");
+    }
+}
+
+/// Every space with a table is large.
+fn with_large_spaces(dir: &Path) -> FjallBase {
+    let config =
+        FjallConfig { table_bytes_min: 1, merged_whole_bytes_max: 0, reserve_bytes: 0, ..FjallConfig::default() };
+    FjallBase::open(&DataDir::open(dir).expect("free"), config).expect("opened")
+}
+
+fn unmerged_tables(base: &FjallBase) -> usize {
+    base.inner.place(SPACE).expect("there").data.tree.l0_run_count()
+}
+
+#[test]
+fn a_checkpoint_of_a_large_space_ends_before_its_tables_are_merged() {
+    const ROUNDS: u64 = 20;
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = with_large_spaces(dir.path());
+    let (engine, shard) = stepped(Arc::new(base.clone()));
+    let mut space = shard.open(SPACE).expect("opened");
+    for round in 1..=ROUNDS {
+        space.put(&round.to_be_bytes(), b"message");
+        space.set_applied(round);
+        assert!(space.checkpoint(b""));
+        assert!(matches!(complete(&engine, &shard, &mut space), Outcome::Checkpointed { .. }));
+    }
+    assert_eq!(unmerged_tables(&base), ROUNDS as usize);
+    while engine.runner().step() {}
+    assert_eq!((unmerged_tables(&base), keys(&base).len()), (0, ROUNDS as usize));
+}
+
+#[test]
+fn a_committer_merges_a_large_space_itself_if_the_compactor_is_far_behind() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = with_large_spaces(dir.path());
+    for round in 1..=RUNS_MAX {
+        commit(&base, &[("a", Some("1"))], round as u64);
+        assert_eq!(unmerged_tables(&base), round % RUNS_MAX);
     }
 }

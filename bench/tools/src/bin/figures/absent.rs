@@ -1,6 +1,6 @@
 //! What one session costs whose client is away for a long time, on three nodes with default settings.
 
-use crate::backlogs::{PATIENCE, WATCHED, three_nodes, waits_at_failures};
+use crate::backlogs::{PATIENCE, WATCHED, peak_mib, three_nodes, waits_at_failures};
 use crate::durable::{away, make_sessions};
 use crate::{Row, choose};
 use bifro_core::client::Version;
@@ -31,12 +31,19 @@ pub(crate) fn run() -> Vec<Row> {
         std::thread::sleep(Duration::from_secs(choose(30, 5)));
         let memory = Vec::from_iter(nodes.iter().map(|node| node.resident_bytes() >> 20));
         rows.push(Row::new(format!("{what}: memory of the nodes"), format!("{memory:?} MiB")));
+        rows.push(Row::new(format!("{what}: peak memory of the nodes"), peaks(&nodes)));
         rows.extend(waits_at_failures(&mut nodes, &what));
     }
     let began = Instant::now();
     receive_in_order(&nodes[1], queued);
     rows.push(Row::new(format!("time to receive {queued} messages in order"), format!("{:.0?}", began.elapsed())));
+    rows.push(Row::new(format!("peak memory of the nodes, with the receipt of {queued} messages"), peaks(&nodes)));
     rows
+}
+
+/// Since each node's last start.
+fn peaks(nodes: &[Broker]) -> String {
+    format!("{:?} MiB", Vec::from_iter(nodes.iter().map(peak_mib)))
 }
 
 /// Each payload begins with the number of its message.

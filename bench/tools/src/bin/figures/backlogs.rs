@@ -238,6 +238,6 @@ fn busiest_storage_thread(broker: &Broker) -> String {
     format!("`{name}`, {:.2} times the CPU time of an average shard", cpu.div_duration_f64(shard))
 }
 
-fn peak_mib(broker: &Broker) -> u64 {
+pub(crate) fn peak_mib(broker: &Broker) -> u64 {
     broker.peak_resident_bytes() >> 20
 }
