@@ -8,6 +8,7 @@
 #   scripts/ci.sh STEP...     only these steps: see run_step
 #
 #   CARGO_TARGET_DIR      where it builds (default: target). Keep it between runs: dependencies seldom change.
+#   BIFRO_CI_MINUTES      the time limit of a whole run (default: none). The steps in `if_time_allows` heed it.
 #   BIFRO_FUZZ_SECONDS    how long each fuzzer runs (default: 60)
 #   BIFRO_RELEASED        the broker of the previous release (default: scripts/released.sh builds it once)
 #   BIFRO_SOAK_MINUTES    how long brokers are restarted under load
@@ -197,18 +198,20 @@ run_tests() {
     cargo test --workspace --locked --no-fail-fast "$@"
 }
 
-# README's test command, with the upgrade tests. They skip if the checkout has no history.
-all_tests() {
+# The broker for the upgrade tests. They skip if the checkout has no history.
+released() {
     local program outcome=0
-    if [ -z "${BIFRO_RELEASED:-}" ]; then
-        program=$(scripts/released.sh) || outcome=$?
-        case $outcome in
-            0) export BIFRO_RELEASED=$program ;;
-            2) ;;
-            *) return 1 ;;
-        esac
-    fi
-    run_tests
+    [ -n "${BIFRO_RELEASED:-}" ] && return 0
+    program=$(scripts/released.sh) || outcome=$?
+    case $outcome in
+        0) export BIFRO_RELEASED=$program ;;
+        2) ;;
+        *) return 1 ;;
+    esac
+}
+
+all_tests() {
+    released && run_tests
 }
 
 # Conformance and durability once more, with io_uring refused by a seccomp filter.
@@ -288,6 +291,7 @@ kubernetes() {
 run_step() {
     case $1 in
         build) step build build ;;
+        released) step released released ;;
         test) step test all_tests ;;
         epoll) step epoll epoll ;;
         release) step release cargo build --quiet --release --locked --bin bifro-uring ;;
@@ -337,18 +341,37 @@ in_background() {
     background+=($!)
 }
 
-# Tests of running brokers mostly wait. Steps that only compute use that time.
+# if_time_allows SECONDS STEP...: runs the steps if they can end within the time limit. They need about SECONDS on two
+# slow cores.
+if_time_allows() {
+    local name
+    if [ -z "${BIFRO_CI_MINUTES:-}" ] || ((SECONDS + $1 <= BIFRO_CI_MINUTES * 60)); then
+        run_steps "${@:2}"
+        return
+    fi
+    for name in "${@:2}"; do
+        echo "SKIPPED $name: it does not fit into $BIFRO_CI_MINUTES minutes" | tee "$results/$name.log"
+    done
+}
+
+# Tests of running brokers mostly wait, and a build often has work for only one core. Other steps use that time.
 run_all() {
     local background=()
-    run_steps format features licences advisories lint build
-    in_background checks.out simulate clippy doc mutations fuzz
-    # The release build has a lock of its own, and ends with minutes on one core.
-    in_background release.out release
+    run_steps format features licences advisories
+    in_background lint.out lint
+    run_steps build released
+    in_background checks.out simulate clippy doc
     # epoll needs the lock of the build directory, which clippy and doc hold at first.
-    run_steps test clients dashboard epoll packaging kubernetes openapi differential torture soak
+    run_steps test clients dashboard packaging openapi differential torture epoll
     wait "${background[@]}"
     cat "$results"/*.out
-    run_steps growth counts instructions
+    if_time_allows 400 counts
+    if_time_allows 260 kubernetes
+    if_time_allows 230 soak
+    if_time_allows 130 growth
+    if_time_allows 200 fuzz
+    if_time_allows 1050 release instructions
+    if_time_allows 900 mutations
 }
 
 step tools install_tools

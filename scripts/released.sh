@@ -17,9 +17,11 @@ if [ ! -x "$CACHE/bifro-uring" ]; then
     fi
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
-    git archive "$COMMIT" | tar -x -C "$work"
-    # Its own build directory, because its programs have the names of ours.
-    (cd "$work" && CARGO_TARGET_DIR=$work/target cargo build --quiet --locked --bin bifro-uring) >&2
+    git archive "$COMMIT" | tar --extract --touch --directory "$work"
+    # It shares our compiled dependencies. The wrapper does nothing, but Cargo then keeps its crates apart from ours.
+    CARGO_BUILD_BUILD_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+    export CARGO_BUILD_BUILD_DIR CARGO_TARGET_DIR=$work/target RUSTC_WORKSPACE_WRAPPER=env
+    (cd "$work" && cargo build --quiet --locked --bin bifro-uring) >&2
     mkdir -p "$CACHE"
     cp "$work/target/debug/bifro-uring" "$CACHE/draft"
     mv "$CACHE/draft" "$CACHE/bifro-uring"
