@@ -38,6 +38,7 @@ pub use driver::{Plan, read};
 pub use http::read_properties;
 pub use kafka::group;
 pub use local::{API_CLIENT_ID, is_copy_of_command};
+pub use order::SCATTERED_KEY;
 pub use partition::{Deposed, Limit, Partition, claim, store};
 pub use path::JsonPath;
 pub use record::{Decoded, Record, RecordId};

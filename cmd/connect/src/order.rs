@@ -9,6 +9,9 @@ use crate::template::{Field, Template};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use bifro_core::queue::KEY_LEVEL_MAX;
 
+/// The first words of the problem of a key that cannot keep its order.
+pub const SCATTERED_KEY: &str = "one key can come from several partitions";
+
 /// What the key of a record tells about the topic of its message.
 struct Key<'a> {
     fields: Vec<Field>,
@@ -82,7 +85,7 @@ pub(crate) fn check(config: &ConnectorConfig) -> Result<(), ConfigError> {
     }
     let level = (1..=usize::from(KEY_LEVEL_MAX)).rev().find(|level| key.names(*level) && !key.is_sparkplug);
     let remedy = level.map_or_else(|| "partitions = 1".to_owned(), |level| format!("partition_by = \"topic.{level}\""));
-    Err(ConfigError::new(name, format!("one key can come from several partitions, so {harm}: set {remedy}")))
+    Err(ConfigError::new(name, format!("{SCATTERED_KEY}, so {harm}: set {remedy}")))
 }
 
 #[cfg(test)]

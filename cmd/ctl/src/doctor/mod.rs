@@ -58,7 +58,7 @@ impl DoctorArgs {
             writeln!(console.output, "{mark:<5} {subject:<14}  {text}")
         });
         if report.iter().any(|(_, verdict)| matches!(verdict, Verdict::Fail(_))) {
-            return Err(CtlError::Usage("a node could not work here: see the lines marked FAIL".to_owned()));
+            return Err(CtlError::Usage("some checks have failed: see the lines marked FAIL".to_owned()));
         }
         printed.map_err(CtlError::output)
     }

@@ -29,6 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// A worker with more jobs than this probably answers them in batches.
 const BATCH_JOBS_MIN: u16 = 65;
+const REPARTITION_FIRST: &str = ". Do that before the upgrade, because messages that wait stay out of order. In the \
+                                 API of 0.5, it needs a connector with a new name";
 
 /// With `is_named`, the user has asked for this endpoint, so it is examined even if it runs this release.
 pub(super) fn examine(endpoint: &Endpoint, loaded: &Loaded, is_named: bool) -> Report {
@@ -106,7 +108,10 @@ impl Cluster<'_> {
                 return;
             }
             for mistake in bifro_connect::mistakes(&connector.config) {
-                let text = format!("{name:?} of {tenant:?} would be held: {}: {}", mistake.key, mistake.problem);
+                let mut text = format!("{name:?} of {tenant:?} would be held: {}: {}", mistake.key, mistake.problem);
+                if mistake.problem.starts_with(bifro_connect::SCATTERED_KEY) {
+                    text += REPARTITION_FIRST;
+                }
                 found.push(("connector", Verdict::Fail(text)));
             }
         })?;
@@ -249,15 +254,24 @@ impl Cluster<'_> {
             let text = "a token with the claim aud would be refused: if yours have it, list its value in audience";
             self.report.push(("logins", Verdict::Warn(text.to_owned())));
         }
+        if auth.database.as_ref().is_some_and(|database| !database.user_query.is_empty()) {
+            let text = "if the database ignores case, a client must spell its name as the table does, or user_query \
+                        must select username. Either way, the sessions, bans and rules of another spelling no longer \
+                        apply: first empty those sessions, and repeat the bans and rules with the table's spelling";
+            self.report.push(("logins", Verdict::Warn(text.to_owned())));
+        }
         let has_others = self.loaded.auth_chains().iter().flatten().any(|kind| *kind != ProviderKind::Database);
         if auth.database.as_ref().is_some_and(|database| database.has_rules_for_all_logins()) && has_others {
-            let text = "rules_query would also restrict the clients of other providers: give them rows, or set \
-                        rules_for_all_logins = false";
+            let text = "by default, rules_query now restricts the clients of other providers too: give them rows, or \
+                        set rules_for_all_logins = false";
             self.report.push(("logins", Verdict::Warn(text.to_owned())));
         }
     }
 }
 
 fn rule_remedy(user: &str, queue: &str) -> String {
-    format!("add a rule such as `allow subscribe user={user} {WORKER_PREFIX}{queue}`")
+    format!(
+        "add `allow subscribe user={user} {WORKER_PREFIX}{queue}` to its rules, or to the platform's rules if it is a \
+         superuser of a database"
+    )
 }

@@ -158,7 +158,7 @@ fn a_node_of_the_previous_release_is_asked_what_an_upgrade_would_refuse() {
     std::fs::write(dir.0.join("node.toml"), "[admin]\nmetrics_need_key = false\n").expect("it is writable");
     let report = examine();
     assert_line(&report, "FAIL  configuration", "no longer exists");
-    assert_line(&report, "FAIL  connector", "set partitions = 1");
+    assert_line(&report, "FAIL  connector", "set partitions = 1. Do that before the upgrade");
     assert_line(&report, "FAIL  worker", "\"named\" of \"default\" would get no jobs");
     assert_line(&report, "FAIL  worker", "\"broad\" of \"default\" would be denied");
     assert_eq!(report.matches("FAIL  worker").count(), 2, "{report}");
@@ -168,12 +168,15 @@ fn a_node_of_the_previous_release_is_asked_what_an_upgrade_would_refuse() {
 fn a_removed_key_hides_no_warning_about_logins() {
     let broker = Broker::start(1, "");
     let file = broker.dir.join("old.toml");
-    std::fs::write(&file, "[admin]\nmetrics_need_key = true\n[auth.jwt]\nsecret_file = 'key'").expect("a file");
+    let config = "[admin]\nmetrics_need_key = true\n[auth.jwt]\nsecret_file = 'key'\n[auth.database]\n\
+                  url = 'postgres://127.0.0.1:1/users'\nuser_query = 'SELECT * FROM u WHERE n = ${username}'";
+    std::fs::write(&file, config).expect("a file");
     let mut bifroctl = Command::new(bifro_tests::process::binaries().join("bifroctl"));
     bifroctl.args(["doctor", "--url", &broker.address("admin").to_string(), "--config"]).arg(&file);
     let report = String::from_utf8(bifroctl.output().expect("it runs").stdout).expect("text");
     assert_line(&report, "FAIL  configuration", "metrics_need_key");
     assert_line(&report, "warn  logins", "audience");
+    assert_line(&report, "warn  logins", "bans and rules of another spelling");
 }
 
 #[test]
