@@ -15,6 +15,7 @@
 //! | given, slot, packet id, group | the process about to deliver to a member without an inbox ([`Given`]) |
 //! | origin, publisher slot, packet id | epoch and number of a QoS 2 publish stored here ([`Origin`]) |
 //! | origin, number, 0 | for a numbered message: the process about to deliver it, or 0 if it is stored here; the date |
+//! | origin, as these, [`REFUSED`] | a QoS 2 publish that was refused here |
 //! | partition, slot | the bound, the reader's epoch and the positions of a queue's partition |
 //! | lookups, slot | retained messages that the session is still owed; only during a [transfer](super::transfer) |
 //! | transferred, slot, sequence | a queued message of QoS 0; only during a transfer |
@@ -46,6 +47,9 @@ use bifro_core::timing::NUMBERS_KEPT_FOR;
 use core::ops::Range;
 use core::time::Duration;
 use smallvec::SmallVec;
+
+/// The group under which a refusal is noted. So it is deleted with the other notes of its publish, also by release 0.5.
+const REFUSED: u64 = u64::MAX - 1;
 
 /// First byte of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -320,6 +324,20 @@ impl Accounts {
         });
     }
 
+    /// Notes that a publish is refused. The answer can get lost while later publishes are stored, and a retry must not
+    /// land behind them. The copy for a group needs no note, because it goes to another member.
+    pub(super) fn put_refusal(&mut self, now: Instant, origin: &Origin) {
+        if origin.group == 0 {
+            self.put_origin(now, &Origin { group: REFUSED, ..*origin }, None);
+        }
+    }
+
+    /// Whether a publish is a retry of a refused one. A repetition by the client is none.
+    pub(super) fn has_refused(&self, origin: &Origin) -> bool {
+        let note = self.origins.note(origin_key(&Origin { group: REFUSED, ..*origin }));
+        origin.group == 0 && note.is_some_and(|note| origin.is_numbered() || note == note_of(origin))
+    }
+
     pub(super) fn forget_origin(&mut self, now: Instant, origin: &Origin, in_doubt: bool) {
         let forgotten = self.origins.forget(now, origin, in_doubt);
         let Some(changes) = &mut self.changes else { return };
@@ -336,7 +354,9 @@ impl Accounts {
         if let Some(changes) = &mut self.changes {
             changes.delete(&barrier);
         }
-        self.origins.inquire(now, origin, |()| true)
+        let mut groups = self.origins.inquire(now, origin, |()| true);
+        groups.retain(|group| *group != REFUSED);
+        groups
     }
 
     fn put_empty(&mut self, key: &[u8]) {

@@ -60,7 +60,7 @@ impl InboxTable {
     /// has no room for all sessions, none stores the message.
     ///
     /// A duplicate with the same `origin` succeeds without being stored [MQTT-4.3.3-2] [MQTT5-4.3.3-10]. A stale copy
-    /// that arrives after its publisher has moved on gets [`PortError::NotOwner`].
+    /// that arrives after its publisher has moved on gets [`PortError::NotOwner`]. A retry of a refused one is refused.
     #[expect(clippy::too_many_arguments, reason = "the request's fields, each of another type")]
     pub fn insert(
         &mut self,
@@ -97,10 +97,15 @@ impl InboxTable {
                 Admission::Skip => {}
             }
         }
-        if is_refused && origin.is_some() && !Mutation::NoteRefusedMessage.is_planted() {
+        if is_refused
+            && let Some(origin) = &origin
+            && !Mutation::NoteRefusedMessage.is_planted()
+        {
+            self.accounts.put_refusal(now, origin);
             return effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
         }
         if self.reserve_all(&deliveries, message).is_err() {
+            origin.iter().for_each(|origin| self.accounts.put_refusal(now, origin));
             return refuse_for_quota(to, tenant, message, effects);
         }
         let kept = deliveries.iter().filter(|(_, delivery)| delivery.qos != QoS::AtMostOnce).count();
@@ -136,7 +141,7 @@ impl InboxTable {
     /// The answer to a message that is not new.
     fn answer_to_copy(&self, origin: &Origin) -> Option<Result<(), PortError>> {
         match self.accounts.seen(origin) {
-            Seen::Never => None,
+            Seen::Never => self.accounts.has_refused(origin).then_some(Err(PortError::QuotaExceeded)),
             Seen::Before => Some(Ok(())),
             Seen::Late => Some(Err(PortError::NotOwner)),
         }

@@ -45,10 +45,31 @@ fn a_refused_message_with_qos_2_reaches_each_session_once_when_it_is_repeated() 
     let mut kept = with_full_session(4);
     assert_eq!(kept.insert("new", QoS::ExactlyOnce, Some(origin(1))).last().unwrap(), REFUSED);
     kept.drain(0);
+    let repeated = Origin { epoch: origin(1).epoch + 1, ..origin(1) };
     for _ in 0..2 {
-        assert_eq!(kept.insert("new", QoS::ExactlyOnce, Some(origin(1))).last().unwrap(), STORED);
+        assert_eq!(kept.insert("new", QoS::ExactlyOnce, Some(repeated)).last().unwrap(), STORED);
     }
     assert_eq!(kept.table.totals().messages, 2);
+}
+
+#[test]
+fn the_next_leader_stores_no_retry_of_a_refused_message_behind_a_later_one() {
+    let numbered = [1, 2].map(|number| Origin::numbered(None, 0, [7, 0, number]));
+    for [first, second] in [[origin(1), origin(2)], numbered] {
+        let mut kept = with_full_session(4);
+        assert_eq!(kept.insert("first", QoS::ExactlyOnce, Some(first)).last().unwrap(), REFUSED);
+        kept.drain(0);
+        assert_eq!(kept.insert("second", QoS::ExactlyOnce, Some(second)).last().unwrap(), STORED);
+
+        let mut next = kept.recovered().0;
+        assert_eq!(next.insert("first", QoS::ExactlyOnce, Some(first)), [REFUSED]);
+        assert_eq!(next.insert("second", QoS::ExactlyOnce, Some(second)), [STORED]);
+        assert_eq!(next.table.totals().messages, 2, "each session has the second one");
+        for origin in [first, second] {
+            next.run(|kept, effects| kept.table.forget(kept.now, TO, origin, true, effects));
+        }
+        assert_eq!(next.recovered().0.table.accounts.origins.noted(), []);
+    }
 }
 
 #[test]
