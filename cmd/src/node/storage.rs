@@ -26,7 +26,7 @@ use std::time::Duration;
 /// The key-value engine's block cache as a fraction of the memory budget, and its bounds. It is never freed, and a
 /// larger one does not help: queues are read once, in order, and the kernel caches files too.
 const CACHE_SHARE: u64 = 32;
-const CACHE_BYTES: (u64, u64) = (8 << 20, 32 << 20);
+const CACHE_BYTES: (u64, u64) = (8 << 20, 16 << 20);
 /// The largest fraction of the memory budget for changes that await a checkpoint, and the minimum for one write buffer.
 const CHANGES_SHARE: u64 = 4;
 const WRITE_BUFFER_BYTES_MIN: usize = 64 << 10;

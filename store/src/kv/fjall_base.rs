@@ -11,6 +11,7 @@
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 use super::compaction::compact_part;
+use super::config::FjallConfig;
 use super::error::KvError;
 use super::flushing::{CHANGE_BYTES, resident_bytes};
 use super::journal::Journals;
@@ -22,7 +23,7 @@ use crate::data_dir::DataDir;
 use crate::fatal::Fatal;
 use crate::reading::is_unreadable;
 use fjall::compaction::Leveled;
-use fjall::config::BlockSizePolicy;
+use fjall::config::{BlockSizePolicy, PartitioningPolicy};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot};
 use lsm_tree::AnyTree;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -36,42 +37,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 /// senders down.
 const INSTALL_SYNC_BYTES: u64 = 1 << 20;
 
-/// Settings of the base.
-#[derive(Clone, Debug)]
-pub struct FjallConfig {
-    /// Block cache of all spaces together.
-    pub cache_bytes: u64,
-    /// Bytes of checkpoints after which all spaces are flushed to tables.
-    pub journal_bytes: u64,
-    /// A checkpoint with this many bytes of values and deleted keys skips the journal.
-    pub table_bytes_min: usize,
-    /// A space with more bytes in tables is compacted part by part, beside its checkpoints.
-    pub merged_whole_bytes_max: u64,
-    /// Threads that write checkpoints. Each has a compactor for its large spaces.
-    pub committers: usize,
-    /// Memtable of one space, flushed when it is reached.
-    pub memtable_bytes: u64,
-    /// Files of tables that are kept open at most; at least 10.
-    pub files_max: usize,
-    /// Free bytes that must remain after a checkpoint, its flush and its compaction.
-    pub reserve_bytes: u64,
-}
-
-impl Default for FjallConfig {
-    fn default() -> Self {
-        Self {
-            cache_bytes: 32 << 20,
-            journal_bytes: 128 << 20,
-            table_bytes_min: 32 << 10,
-            merged_whole_bytes_max: 256 << 20,
-            committers: 2,
-            memtable_bytes: 16 << 20,
-            files_max: files_cached(u64::MAX),
-            reserve_bytes: 128 << 20,
-        }
-    }
-}
-
 /// Threads for what goes through the journal. With more than one, fjall (3.1) reserves the first for flushes. That
 /// thread requeues every compaction it receives, and so spins on a whole core while the others compact.
 const WORKERS: usize = 1;
@@ -84,11 +49,6 @@ pub(super) const fn tables_merged(generation: u64) -> u8 {
 
 /// The block size of tables. Queues are read sequentially, and a start reads everything.
 const BLOCK_BYTES: u32 = 16 << 10;
-
-/// How many table files fjall may keep open, given the process's limit of `descriptors`. At most fjall's default.
-pub fn files_cached(descriptors: u64) -> usize {
-    usize::try_from(descriptors / 8).unwrap_or(usize::MAX).clamp(16, 900)
-}
 
 /// Divides the reserve for the checkpoint of an idle space, which frees more than it writes.
 pub(super) const RESTING_RESERVE: u64 = 4;
@@ -353,6 +313,8 @@ impl Inner {
         let options = || {
             let options = KeyspaceCreateOptions::default().manual_journal_persist(true);
             let options = options.data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES));
+            // One table can have millions of deletions. To build its filter in one piece takes 8 bytes for each.
+            let options = options.filter_block_partitioning_policy(PartitioningPolicy::new([false, true]));
             let compaction = Leveled::default().with_l0_threshold(tables_merged(generation_of(name).unwrap_or(0)));
             options.max_memtable_size(self.config.memtable_bytes).compaction_strategy(Arc::new(compaction))
         };

@@ -9,8 +9,9 @@
 //! A copy is kept before each change, and tells an interrupted repair what it still has to do.
 
 use super::base::{KvBase, SpaceId};
+use super::config::FjallConfig;
 use super::error::KvError;
-use super::fjall_base::{FjallBase, FjallConfig, classify};
+use super::fjall_base::{FjallBase, classify};
 use super::inspect::{self, FORMAT};
 use super::journal::Journals;
 use super::keyspaces::{self, folder};

@@ -19,6 +19,7 @@
 mod base;
 mod compaction;
 mod complaint;
+mod config;
 mod error;
 mod fjall_base;
 mod flushing;
@@ -43,8 +44,9 @@ mod write_buffer;
 
 pub use base::{Change, Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 pub use bifro_range::span::Priority;
+pub use config::{FjallConfig, files_cached};
 pub use error::KvError;
-pub use fjall_base::{FjallBase, FjallConfig, files_cached};
+pub use fjall_base::FjallBase;
 pub use jobs::{JobRunner, KvDone};
 pub use memory::MemoryBase;
 pub(crate) use mend::Mending;

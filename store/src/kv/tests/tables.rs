@@ -211,3 +211,12 @@ fn a_committer_merges_a_large_space_itself_if_the_compactor_is_far_behind() {
         assert_eq!(unmerged_tables(&base), round % RUNS_MAX);
     }
 }
+
+#[test]
+fn filters_are_built_in_parts() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = tabled(dir.path());
+    commit(&base, &[("a", Some("1"))], 1);
+    let version = base.inner.place(SPACE).expect("there").data.tree.current_version();
+    assert_eq!(Vec::from_iter(version.iter_tables().map(|table| table.regions.filter_tli.is_some())), [true]);
+}
