@@ -97,16 +97,11 @@ impl InboxTable {
                 Admission::Skip => {}
             }
         }
-        if is_refused
-            && let Some(origin) = &origin
-            && !Mutation::NoteRefusedMessage.is_planted()
-        {
-            self.accounts.put_refusal(now, origin);
-            return effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
+        if is_refused && origin.is_some() && !Mutation::NoteRefusedMessage.is_planted() {
+            return self.refuse_insertion(now, to, origin, effects);
         }
         if self.reserve_all(&deliveries, message).is_err() {
-            origin.iter().for_each(|origin| self.accounts.put_refusal(now, origin));
-            return refuse_for_quota(to, tenant, message, effects);
+            return self.refuse_for_quota(now, to, tenant, message, origin, effects);
         }
         let kept = deliveries.iter().filter(|(_, delivery)| delivery.qos != QoS::AtMostOnce).count();
         let stored = self.accounts.place_message(message, kept);
@@ -136,6 +131,31 @@ impl InboxTable {
         }
         let result = if is_refused { Err(PortError::QuotaExceeded) } else { Ok(()) };
         effects.push(InboxEffect::Inserted { to, result });
+    }
+
+    /// Answers for a message that no receiver of this range has stored.
+    #[cold]
+    fn refuse_insertion(&mut self, now: Instant, to: ReplyTo, origin: Option<Origin>, effects: &mut Vec<InboxEffect>) {
+        if let Some(origin) = origin {
+            self.accounts.put_refusal(now, &origin);
+        }
+        effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
+    }
+
+    #[cold]
+    fn refuse_for_quota(
+        &mut self,
+        now: Instant,
+        to: ReplyTo,
+        tenant: &TenantCtx,
+        message: &Message,
+        origin: Option<Origin>,
+        effects: &mut Vec<InboxEffect>,
+    ) {
+        let detail = "a message could not be queued: the tenant's persistent space is used up";
+        let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic()).in_tenant(&tenant.name);
+        effects.push(InboxEffect::Event(event.because_of(QueueLimit::TenantSpace.setting())));
+        self.refuse_insertion(now, to, origin, effects);
     }
 
     /// The answer to a message that is not new.
@@ -212,14 +232,6 @@ impl InboxTable {
         }
         Ok(())
     }
-}
-
-#[cold]
-fn refuse_for_quota(to: ReplyTo, tenant: &TenantCtx, message: &Message, effects: &mut Vec<InboxEffect>) {
-    let detail = "a message could not be queued: the tenant's persistent space is used up";
-    let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic()).in_tenant(&tenant.name);
-    effects.push(InboxEffect::Event(event.because_of(QueueLimit::TenantSpace.setting())));
-    effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
 }
 
 impl Inbox {
