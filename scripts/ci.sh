@@ -8,7 +8,7 @@
 #   scripts/ci.sh STEP...     only these steps: see run_step
 #
 #   CARGO_TARGET_DIR      where it builds (default: target). Keep it between runs: dependencies seldom change.
-#   BIFRO_CI_MINUTES      the time limit of a whole run (default: none). The steps in `if_time_allows` heed it.
+#   BIFRO_CI_MINUTES      the time limit of a whole run (default: none). Only steps in `if_time_allows` are skipped.
 #   BIFRO_FUZZ_SECONDS    how long each fuzzer runs (default: 60)
 #   BIFRO_RELEASED        the broker of the previous release (default: scripts/released.sh builds it once)
 #   BIFRO_SOAK_MINUTES    how long brokers are restarted under load

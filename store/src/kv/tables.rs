@@ -1,7 +1,7 @@
 //! Writes a large checkpoint straight into a table.
 //!
 //! fjall's journal would repeat what the Raft log has already, and one lock and one worker serve all its writers. So a
-//! committer writes the table itself, and then sees to the [compactions](super::compaction) that are due.
+//! committer writes the table itself, and the [compactions](super::compaction) that are due follow.
 //!
 //! The table holds the space's new state too, under [`STATE_KEY`], so that data and applied index cannot part. The
 //! catalog gets the state afterwards, or at the next start.
