@@ -3,13 +3,13 @@
 //! | module | job |
 //! |---|---|
 //! | [`node`] | starts the parts, connects them, and stops them |
-//! | [`admin`] | the HTTP endpoint: connections, TLS, probes, metrics |
+//! | `admin` | the HTTP endpoint: connections, TLS, probes, metrics |
 //! | `api` | the routes of the management API |
-//! | [`selfcheck`], [`signals`], [`cli`] | the process and its machine |
+//! | [`selfcheck`], `signals`, [`cli`] | the process and its machine |
 
-pub mod admin;
+mod admin;
 mod api;
 pub mod cli;
 pub mod node;
 pub mod selfcheck;
-pub mod signals;
+mod signals;

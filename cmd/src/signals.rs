@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 /// What the operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
+pub(crate) enum Request {
     /// SIGHUP: read the configuration and the files it names again.
     Reload,
     /// First SIGTERM or SIGINT: stop accepting, end sessions, exit 0.
@@ -29,7 +29,7 @@ const fn request(signal: i32, draining: bool) -> Option<Request> {
 
 /// The waiting thread; ends when this is dropped.
 #[derive(Debug)]
-pub struct SignalThread {
+pub(crate) struct SignalThread {
     handle: Handle,
     thread: Option<JoinHandle<()>>,
 }
@@ -39,7 +39,7 @@ pub struct SignalThread {
 ///
 /// # Errors
 /// The handlers cannot be installed or the thread cannot be started.
-pub fn start(mut act: impl FnMut(Request) + Send + 'static) -> io::Result<SignalThread> {
+pub(crate) fn start(mut act: impl FnMut(Request) + Send + 'static) -> io::Result<SignalThread> {
     // Scripts written for mosquitto send the last two, which would end the process.
     let mut signals = Signals::new([SIGHUP, SIGTERM, SIGINT, SIGUSR1, SIGUSR2])?;
     let handle = signals.handle();

@@ -32,7 +32,6 @@ const LONG_FILES: usize = 0;
 const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("core", ""),
     ("core/mqtt", "core"),
-    ("net", "broker transport"),
     ("net/transport", "core mqtt"),
     ("net/broker", "core mqtt services transport"),
     ("cluster/swim", "core"),
@@ -62,7 +61,7 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("tests", "core mqtt"),
     ("tests/sim", "broker core genesis health mqtt raft services store swim transport"),
     ("tests/torture", "core raft range services store"),
-    (".", "access api-types cluster config core ctl events manuals mqtt net node store"),
+    (".", "config core ctl events manuals node"),
 ];
 
 /// Crates with their modules, the lowest first. Each may use only those before it.
@@ -324,14 +323,6 @@ fn the_modules_of_a_node_use_only_those_below_them() {
         }));
     }
     assert_none(&found, "imports point upwards");
-}
-
-#[test]
-fn bifroctl_knows_the_api_only_by_its_types() {
-    let uses_server = |source: &Source| lines_where(source, 0..usize::MAX, |line| line.contains("bifro_node::admin"));
-    let found: Vec<_> =
-        rust_files().iter().filter(|source| source.path.starts_with("cmd/ctl/")).flat_map(uses_server).collect();
-    assert_none(&found, "use bifro_api_types");
 }
 
 #[test]

@@ -71,13 +71,11 @@ impl RangesPage {
     }
 
     /// Whether a replica lacks a committed entry. A second page, read [`STRAGGLING`] later, shows if that lasts.
-    #[doc(hidden)]
     pub fn has_stragglers(&self) -> bool {
         self.of_sessions().any(|range| range.replicas.iter().any(|replica| replica.last.1 < range.committed))
     }
 
     /// Leaves out the replicas that still lack what was committed at the time of an `earlier` page.
-    #[doc(hidden)]
     pub fn without_stragglers(mut self, earlier: &Self) -> Self {
         let committed = HashMap::<_, _>::from_iter(earlier.of_sessions().map(|range| (&range.range, range.committed)));
         for range in &mut self.ranges {

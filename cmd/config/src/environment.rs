@@ -40,7 +40,6 @@ impl Environment {
     }
 
     /// These variables. Of two with one name, the later counts.
-    #[doc(hidden)]
     pub fn from_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Self {
         let variables = variables.map(|(name, value)| (name.to_string_lossy().into_owned(), value));
         Self(variables.filter(|(name, _)| name.starts_with(PREFIX)).collect())

@@ -136,7 +136,6 @@ impl Loaded {
     ///
     /// # Errors
     /// The values cannot be read.
-    #[doc(hidden)]
     pub fn load_leniently(source: Source, environment: &Environment) -> Result<(Self, Vec<ConfigError>), ConfigErrors> {
         let Source::File(path) = source else {
             return Self::parse_leniently("", source, environment);

@@ -64,7 +64,6 @@ fn cgroup_limits(root: &Path) -> Vec<u64> {
 }
 
 /// The address space that the process may map, in bytes.
-#[doc(hidden)]
 pub fn address_space_bytes() -> u64 {
     [Resource::As, Resource::Data].into_iter().filter_map(|limit| getrlimit(limit).current).min().unwrap_or(u64::MAX)
 }

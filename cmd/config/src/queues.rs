@@ -193,7 +193,6 @@ impl QueuesConfig {
     }
 
     /// All queues and connectors of the file.
-    #[doc(hidden)]
     pub fn definitions(&self) -> impl Iterator<Item = Definition> {
         let connectors = self.connector.iter().map(|config| Definition::Connector(config.clone().into()));
         self.queue.iter().cloned().map(Definition::Queue).chain(connectors)

@@ -14,7 +14,6 @@ mod repeats;
 
 pub use events::EventLog;
 pub use events::{shown, shown_claim};
-#[doc(hidden)]
 pub use journal::as_error;
 pub use lines::Lines;
 pub use printable::printable;

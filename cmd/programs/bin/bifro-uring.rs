@@ -1,9 +1,10 @@
 //! The broker.
 
-use bifro_cmd::cli::Arguments;
-use bifro_cmd::config::{Environment, Loaded, Source};
-use bifro_cmd::node::{self, StartError};
-use bifro_cmd::{logging, selfcheck};
+use bifro_config::{Environment, Loaded, Source};
+use bifro_events::logging;
+use bifro_node::cli::Arguments;
+use bifro_node::node::{self, StartError};
+use bifro_node::selfcheck;
 use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;

@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    bifro_cmd::ctl::main()
+    bifro_manuals::parse::<bifro_ctl::Cli>(env!("BIFRO_VERSION")).run_in_process()
 }

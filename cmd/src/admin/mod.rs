@@ -19,12 +19,6 @@ mod session_metrics;
 #[cfg(test)]
 mod tests;
 
-pub use bifro_api_types::cluster::{ClusterPage, LoadPage, NodePage, PlacePage, RulePage, TrafficPage};
-pub use bifro_api_types::ranges::{Leaderless, Moving, RangePage, RangesPage, ReplicaPage, Survival};
-pub use bifro_control::cells::{
-    AdminState, CertificateCell, ClusterCell, Phase, Readiness, ShardBeat, ShardsCell, TenantSource, Terms, now_s,
-};
-
 use crate::api::{self, Api};
 use axum::Router;
 use axum::extract::State;
@@ -33,13 +27,10 @@ use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use bifro_access::auth::LoadError;
-use bifro_broker::TenantRegistry;
-use bifro_config::{ADMIN_CONNECTIONS_MAX, Loaded, MONITORING_CONNECTIONS_MAX, Source};
+use bifro_config::{ADMIN_CONNECTIONS_MAX, MONITORING_CONNECTIONS_MAX};
 use bifro_control::Control;
-use bifro_control::cells::load_tls;
-use bifro_control::tenants::Policies;
+use bifro_control::cells::{AdminState, load_tls};
 use bifro_core::config::AdminConfig;
-use bifro_transport::clock::Clock;
 use bifro_transport::stage::tls::{ListenerTls, TlsCell};
 use server::Server;
 use std::io;
@@ -51,7 +42,7 @@ use tokio::sync::oneshot;
 
 /// The running admin thread; stops when dropped.
 #[derive(Debug)]
-pub struct AdminHandle {
+pub(crate) struct AdminHandle {
     address: Option<SocketAddr>,
     monitoring_address: Option<SocketAddr>,
     tls: Option<Arc<TlsCell>>,
@@ -62,12 +53,12 @@ pub struct AdminHandle {
 
 impl AdminHandle {
     /// Address the endpoint listens on; none if it is switched off.
-    pub const fn address(&self) -> Option<SocketAddr> {
+    pub(crate) const fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
     /// The address in `admin.monitoring_bind`, if there is one.
-    pub const fn monitoring_address(&self) -> Option<SocketAddr> {
+    pub(crate) const fn monitoring_address(&self) -> Option<SocketAddr> {
         self.monitoring_address
     }
 
@@ -77,7 +68,7 @@ impl AdminHandle {
     }
 
     /// The thread's runtime. Tasks on it must not block.
-    pub const fn runtime(&self) -> &tokio::runtime::Handle {
+    pub(crate) const fn runtime(&self) -> &tokio::runtime::Handle {
         &self.runtime
     }
 
@@ -108,26 +99,16 @@ struct Context {
     has_tls: bool,
 }
 
-/// Binds the endpoint, if it is switched on, and starts the admin thread. Its management API stores nothing.
-///
-/// # Errors
-/// The address cannot be bound (the error names it), a file of `config` cannot be read, or the thread cannot start.
-pub fn start(config: &AdminConfig, state: AdminState) -> io::Result<AdminHandle> {
-    let mut loaded = Loaded::load(Source::Defaults).map_err(io::Error::other)?.volatile();
-    loaded.config.admin = config.clone();
-    let policies = Arc::new(Policies::of(&loaded));
-    let tenants = Arc::new(TenantRegistry::new(policies.clone()));
-    let control = Control::new(&loaded, state.clone(), tenants, policies, Clock::start()).map_err(io::Error::other)?;
-    start_with(config, state, control)
-}
-
 /// Reads the files of `[admin.tls]`, if there is such a table.
 pub(crate) fn load_certificates(config: &AdminConfig) -> Result<Option<ListenerTls>, LoadError> {
     config.tls.as_ref().map(load_tls).transpose().map_err(|error| LoadError::setting("admin.tls", error.to_string()))
 }
 
-/// As [`start`], with the node's own control plane.
-pub(crate) fn start_with(config: &AdminConfig, state: AdminState, control: Arc<Control>) -> io::Result<AdminHandle> {
+/// Binds the endpoint, if it is switched on, and starts the admin thread.
+///
+/// # Errors
+/// The address cannot be bound (the error names it), a file of `config` cannot be read, or the thread cannot start.
+pub(crate) fn start(config: &AdminConfig, state: AdminState, control: Arc<Control>) -> io::Result<AdminHandle> {
     let tls = load_certificates(config).map_err(io::Error::other)?.map(|tls| Arc::new(TlsCell::new(tls)));
     let metrics = control.metrics().clone();
     let context = Arc::new(Context {

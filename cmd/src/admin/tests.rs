@@ -1,12 +1,17 @@
 //! The endpoint over real sockets: what it answers, and what it does to clients that misbehave.
 
 use super::*;
+use bifro_broker::TenantRegistry;
+use bifro_config::{Loaded, Source};
+use bifro_control::cells::{CertificateCell, ClusterCell, Phase, ShardsCell, TenantSource};
+use bifro_control::tenants::Policies;
 use bifro_core::config::LogConfig;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::settings::{Quota, QuotaLimits, Resource};
 use bifro_core::tenant::TenantName;
 use bifro_core::timing::api::REQUEST_DEADLINE;
 use bifro_events::logging::EventLog;
+use bifro_transport::clock::Clock;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
@@ -41,6 +46,16 @@ fn state() -> AdminState {
 
 fn config() -> AdminConfig {
     AdminConfig { bind: Some(SocketAddr::from(([127, 0, 0, 1], 0))), tenant_metrics_max: 2, ..AdminConfig::default() }
+}
+
+/// Starts the endpoint with a control plane that stores nothing.
+fn start(config: &AdminConfig, state: AdminState) -> io::Result<AdminHandle> {
+    let mut loaded = Loaded::load(Source::Defaults).expect("the defaults are valid").volatile();
+    loaded.config.admin = config.clone();
+    let policies = Arc::new(Policies::of(&loaded));
+    let tenants = Arc::new(TenantRegistry::new(policies.clone()));
+    let control = Control::new(&loaded, state.clone(), tenants, policies, Clock::start()).expect("it reads no file");
+    super::start(config, state, control)
 }
 
 fn endpoint(state: AdminState) -> AdminHandle {

@@ -145,7 +145,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?.with(control.accounts().clone()));
     logging.events().explain_with(listeners::reasons(&loaded, acl.clone()).with(policies.clone()));
     // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
-    let admin = admin::start_with(&loaded.config.admin, state.clone(), control.clone())?;
+    let admin = admin::start(&loaded.config.admin, state.clone(), control.clone())?;
     let notifier = Notifier::start(metrics, beats)?;
     let (storage, mut member) = found(&loaded, &control, shards, clock, &notifier, readiness)?;
     control.attach_storage(storage.cells());

@@ -101,7 +101,6 @@ pub fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
 ///
 /// # Errors
 /// The system refuses the change.
-#[doc(hidden)]
 pub fn become_owner(dir: &Path) -> io::Result<()> {
     let is_root = geteuid().is_root();
     let Some(owner) = dir.metadata().ok().filter(|found| is_root && found.uid() != 0) else {

@@ -10,7 +10,6 @@ use bifro_store::kv::files_cached;
 use bifro_transport::ring::Backend;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs;
-use std::io;
 use std::time::UNIX_EPOCH;
 
 /// The oldest supported kernel.
@@ -86,9 +85,6 @@ pub enum Lack {
         /// A generous limit that the system allows.
         advised: u64,
     },
-    /// A limit of the process cannot be read. Only release 0.4 and earlier ones return this.
-    #[error("resource limits cannot be read: {0}")]
-    Limits(#[source] io::Error),
 }
 
 /// What the checks found out, for the log.

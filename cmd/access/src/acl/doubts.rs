@@ -7,11 +7,9 @@ use super::pattern::is_placeholder;
 use crate::auth::notes::placeholders;
 
 /// It is a comment, so that release 0.5 can read the same rules.
-#[doc(hidden)]
 pub const LITERAL: &str = "# literal";
 
 /// Whether a line is [`LITERAL`].
-#[doc(hidden)]
 pub fn is_literal_mark(line: &str) -> bool {
     line.trim() == LITERAL
 }

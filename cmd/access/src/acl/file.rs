@@ -284,7 +284,6 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
 }
 
 /// Whether a line is a rule that needs [`LITERAL`] before it.
-#[doc(hidden)]
 pub fn needs_literal_mark(line: &str) -> bool {
     parse_rule(line).is_ok_and(|one| doubt(one.names(), &one.rule.pattern).is_some())
 }

@@ -26,9 +26,7 @@ mod reserved;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use self::doubts::{LITERAL, is_literal_mark};
-#[doc(hidden)]
 pub use self::file::needs_literal_mark;
 pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
 
@@ -104,7 +102,6 @@ impl AclAuthorizer {
     }
 
     /// Allows only what the rules of the last whole load allow too. `current` are the rules in force.
-    #[doc(hidden)]
     pub fn within(self, current: Arc<Self>) -> Self {
         Self { bound: Some(current.bound.clone().unwrap_or(current)), ..self }
     }
@@ -149,7 +146,6 @@ impl AclAuthorizer {
     }
 
     /// Whether `acl.file` is set. What no rule allows is denied then.
-    #[doc(hidden)]
     pub const fn has_file(&self) -> bool {
         self.file.is_some()
     }
@@ -225,14 +221,6 @@ impl AclAuthorizer {
         let is_open = self.file.is_none() && !has_own_rules(client) && !is_closed;
         let (effect, decider) = found.unwrap_or((if is_open { Effect::Allow } else { Effect::Deny }, Decider::None));
         (check.verdict(effect), decider)
-    }
-
-    /// Reads a file only to see whether it could be used.
-    ///
-    /// # Errors
-    /// [`LoadError`], with file and line.
-    pub fn check_file(path: &Path) -> Result<(), LoadError> {
-        RuleFile::load(path).map(drop)
     }
 }
 

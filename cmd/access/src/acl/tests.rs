@@ -100,12 +100,12 @@ fn a_refusal_is_explained_by_the_line_that_decides() {
 
 #[test]
 fn a_malformed_line_or_an_unreadable_file_loads_nothing() {
-    let file = TempFile::new("allow all #\n\nallow sometimes #\n");
-    let error = AclAuthorizer::check_file(file.path()).expect_err("line 3 is malformed").to_string();
+    let load = |file: TempFile| AclAuthorizer::load(&AclConfig { file: Some(file.path().to_owned()) });
+    let error = load(TempFile::new("allow all #\n\nallow sometimes #\n")).expect_err("line 3 is malformed").to_string();
     assert!(error.contains(":3: ") && error.contains("`publish`, `subscribe` or `all`"), "{error}");
     let config = AclConfig { file: Some("/nonexistent/acl".into()) };
     assert!(AclAuthorizer::load(&config).expect_err("no such file").to_string().contains("cannot be read"));
-    assert!(AclAuthorizer::check_file(TempFile::bytes(b"allow all \xff\n").path()).is_err());
+    assert!(load(TempFile::bytes(b"allow all \xff\n")).is_err());
 }
 
 #[test]

@@ -395,7 +395,6 @@ impl AuthConfig {
     }
 
     /// `[auth.jwt]` and every `[[auth.jwt_issuer]]`, each knowing its name.
-    #[doc(hidden)]
     pub fn jwt_tables(&self) -> Vec<JwtConfig> {
         let listed = self.jwt_issuer.iter().enumerate();
         let listed = listed.map(|(index, table)| JwtConfig { index: Some(index), ..table.clone() });

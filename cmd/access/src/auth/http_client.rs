@@ -165,7 +165,6 @@ impl Caller {
     ///
     /// # Errors
     /// [`CallError::Transport`] or [`CallError::Proxy`].
-    #[doc(hidden)]
     pub async fn send_once(&self, request: impl Fn(&Client) -> RequestBuilder) -> Result<Response, CallError> {
         match request(&self.fresh).send().await {
             Err(error) if self.has_proxy && error.is_connect() => Err(CallError::Proxy(error)),

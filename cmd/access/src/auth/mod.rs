@@ -46,7 +46,6 @@ pub use self::client_id::ClientIdRule;
 pub use self::config::{AuthConfig, ProviderKind};
 pub use self::database::Drift;
 pub use self::error::LoadError;
-#[doc(hidden)]
 pub use self::jwt::oidc;
 pub use self::users::generate_secret;
 pub use chain::NO_PROVIDER;
@@ -160,7 +159,6 @@ impl AuthPlane {
 
     /// As [`Self::reload`], when some file is invalid. A provider that cannot be loaded stays as it is. No user, issuer
     /// or provider is added, because the invalid file may have its rules.
-    #[doc(hidden)]
     pub fn revoke(&self, config: &AuthConfig, methods: &[Vec<ProviderKind>]) -> RevokedUsers {
         self.shared.replace(self.shared.providers().narrowed(config, methods, &self.shared.engines))
     }
@@ -209,7 +207,6 @@ impl AuthPlane {
     }
 
     /// Whether the database adds rules to the logins of other providers.
-    #[doc(hidden)]
     pub fn has_rules_for_all_logins(&self) -> bool {
         self.shared.providers().chains.iter().any(|chain| chain.rules.is_some())
     }

@@ -62,7 +62,6 @@ pub fn find<'a>(client: &'a ClientInfo, name: &str) -> Option<&'a str> {
 }
 
 /// When a client has got its rules from the database, in milliseconds.
-#[doc(hidden)]
 pub fn database_date(client: &ClientInfo) -> Option<u64> {
     match client.credentials.proof {
         Proof::Database(date) => Some(date.to_bits()),

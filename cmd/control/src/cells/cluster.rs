@@ -24,7 +24,6 @@ impl ClusterCell {
     }
 }
 
-#[doc(hidden)]
 impl ClusterCell {
     pub(crate) fn handle(&self) -> Option<&Handle> {
         self.0.get()

@@ -42,7 +42,6 @@ impl Readiness {
     }
 
     /// Whether the node still waits for its cluster or its data.
-    #[doc(hidden)]
     pub fn is_starting(&self) -> bool {
         matches!(self.phase(), Phase::Founding | Phase::Starting)
     }

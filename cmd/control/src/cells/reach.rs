@@ -98,7 +98,6 @@ impl AdminState {
     }
 
     /// Why clients should go to another node, or wait. `None` if they can be served here.
-    #[doc(hidden)]
     pub fn why_out_of_reach(&self) -> Option<String> {
         let (cells, view) = (self.storage.get()?, self.cluster.handle()?.view.get());
         let (unled, longest) = cells.unled_for(OUTAGE_AFTER)?;

@@ -42,7 +42,6 @@ pub(in crate::auth) fn check_tables(tables: &[JwtConfig]) -> Result<(), LoadErro
 
 impl JwtConfig {
     /// The path of the table in the configuration.
-    #[doc(hidden)]
     pub fn name(&self) -> String {
         self.index.map_or_else(|| "auth.jwt".to_owned(), |index| format!("auth.jwt_issuer[{index}]"))
     }
