@@ -4,8 +4,7 @@
 //!
 //! A unix socket's peer counts as trusted: the file's permissions decided who may connect.
 
-mod v1;
-mod v2;
+mod parse;
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +22,7 @@ pub const PROXY_V1_BYTES_MAX: usize = 107;
 pub const PROXY_V2_BYTES_MAX: usize = 4 << 10;
 
 const V1_PREFIX: &[u8] = b"PROXY ";
-const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+const V2_SIGNATURE: &[u8] = ppp::v2::PROTOCOL_PREFIX;
 /// Signature, version and command, family and transport, length of the rest.
 const V2_FIXED_BYTES: usize = 16;
 
@@ -149,9 +148,9 @@ impl ProxyHeader {
     fn finish(&mut self) -> Result<Source, ProxyError> {
         let held = std::mem::take(&mut self.held);
         if held.starts_with(V2_SIGNATURE) {
-            v2::parse(&held, &mut self.reported)
+            parse::binary(&held, &mut self.reported)
         } else if held.starts_with(V1_PREFIX) {
-            v1::parse(&held)
+            parse::line(&held)
         } else {
             Err(ProxyError::Missing)
         }

@@ -54,6 +54,7 @@ fn version_1_names_the_client_in_both_families() {
 fn version_1_unknown_speaks_for_somebody_without_an_address() {
     assert_eq!(whole(b"PROXY UNKNOWN\r\n"), Ok(Source::Unknown));
     assert_eq!(whole(b"PROXY UNKNOWN ffff::1 ffff::2 1 2\r\n"), Ok(Source::Unknown));
+    assert_eq!(whole(b"PROXY UNKNOWN a b c d e +f\r\n"), Ok(Source::Unknown), "the rest is to be ignored");
 }
 
 #[test]
@@ -69,6 +70,7 @@ fn version_1_lines_that_are_not_as_specified_are_refused() {
         b"PROXY TCP6 203.0.113.7 ::1 1 1883\r\n",
         b"PROXY UDP4 203.0.113.7 192.0.2.1 1 1883\r\n",
         b"PROXY TCP4 203.0.113.7 192.0.2.1 1 1883\n",
+        b"PROXY TCP4 203.0.113.7 192.0.2.1 1 1883 \n",
         b"PROXY TCP4 \xFF\xFE 192.0.2.1 1 1883\r\n",
         b"PROXY \r\n",
     ] {
@@ -102,6 +104,7 @@ fn version_2_local_keeps_the_sockets_address_unspecified_and_unix_have_none() {
     assert_eq!(whole(&v2(0x20, 0x00, &[])), Ok(Source::Connection));
     assert_eq!(whole(&v2(0x20, 0xFF, &[1, 2, 3])), Ok(Source::Connection), "LOCAL ignores the rest");
     assert_eq!(whole(&v2(0x21, 0x00, &[])), Ok(Source::Unknown));
+    assert_eq!(whole(&v2(0x21, 0x00, &[0x02, 0])), Err(ProxyError::Field), "fields are read without addresses too");
     assert_eq!(whole(&v2(0x21, 0x31, &[0; 216])), Ok(Source::Nameless));
 }
 
@@ -122,10 +125,9 @@ const FIELD_CRC: u8 = 0x03;
 
 #[test]
 fn version_2_checksum_is_verified_where_present() {
-    assert_eq!(v2::crc32c(b"123456789".iter()), 0xE306_9283, "the check value of CRC-32C");
     let mut header = v2(0x21, 0x11, &[INET, &[FIELD_CRC, 0, 4, 0, 0, 0, 0], &[0x04, 0, 1, 7]].concat());
     let at = V2_FIXED_BYTES + INET.len() + 3;
-    let sum = v2::crc32c(header.iter());
+    let sum = crc32c::crc32c(&header);
     header[at..at + 4].copy_from_slice(&sum.to_be_bytes());
     assert_eq!(whole(&header), Ok(address("203.0.113.7:49153")));
     header[V2_FIXED_BYTES] ^= 1;
