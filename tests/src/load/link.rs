@@ -97,14 +97,12 @@ pub(super) struct Link {
     pub(super) blocked: bool,
     /// Listed for a flush.
     pub(super) dirty: bool,
-    /// Not read from at present.
-    pub(super) deaf: bool,
 }
 
 impl Link {
     pub(super) const fn new(stream: TcpStream, version: Version) -> Self {
         let sender = Sender::new(version);
-        Self { stream, sender, partial: Vec::new(), blocked: false, dirty: false, deaf: false }
+        Self { stream, sender, partial: Vec::new(), blocked: false, dirty: false }
     }
 
     /// Writes what the socket takes; false if it is broken.

@@ -122,14 +122,6 @@ impl Swarm {
         Some(&mut link.sender)
     }
 
-    /// Pauses or resumes reading from a connection.
-    pub fn set_deaf(&mut self, key: usize, deaf: bool) {
-        if let Some(Some(link)) = self.links.get_mut(key) {
-            link.deaf = deaf;
-            self.watch(key, libc::EPOLL_CTL_MOD);
-        }
-    }
-
     /// Breaks a connection off, without DISCONNECT; what it has not sent is lost. No [`Incoming::Closed`] follows.
     pub fn cut(&mut self, key: usize) {
         if let Some(link) = self.links.get_mut(key).and_then(Option::take) {
@@ -234,10 +226,7 @@ impl Swarm {
 
     fn watch(&self, key: usize, operation: i32) {
         let Some(Some(link)) = self.links.get(key) else { return };
-        let mut interest = 0;
-        if !link.deaf {
-            interest |= libc::EPOLLIN | libc::EPOLLRDHUP;
-        }
+        let mut interest = libc::EPOLLIN | libc::EPOLLRDHUP;
         if link.blocked {
             interest |= libc::EPOLLOUT;
         }

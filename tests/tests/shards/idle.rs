@@ -1,5 +1,4 @@
-//! Idle connections over both shards: kept alive by pings, none lost, and cheap. `scripts/figures.sh` measures the full
-//! size.
+//! Idle connections over both shards: kept alive by pings, none lost, and cheap.
 
 use super::{broker, expect_both_shards, options};
 use bifro_mqtt::packet::Packet;

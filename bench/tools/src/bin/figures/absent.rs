@@ -1,7 +1,7 @@
 //! What one session costs whose client is away for a long time, on three nodes with default settings.
 
-use crate::backlogs::{PATIENCE, WATCHED, peak_mib, three_nodes, waits_at_failures};
 use crate::durable::{away, make_sessions};
+use crate::failures::{PATIENCE, WATCHED, peak_mib, three_nodes, waits_at_failures};
 use crate::{Row, choose};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -19,7 +19,7 @@ const ABSENT: u32 = WATCHED;
 const WINDOW: usize = 1_000;
 
 pub(crate) fn run() -> Vec<Row> {
-    let (_, mut nodes) = three_nodes("");
+    let mut nodes = three_nodes();
     make_sessions(&nodes[0], ABSENT + 1);
     let (mut rows, mut queued) = (Vec::new(), 0);
     for count in [0, 100_000, choose(20_000_000, 1_000_000)] {

@@ -1,7 +1,7 @@
 //! Delayed messages on three nodes: what they cost while they wait, and how punctual they are.
 
-use crate::backlogs::{WATCHED, three_nodes, waits_at_failures, watch};
 use crate::durable::{PAYLOAD_BYTES, away, make_sessions, send_all};
+use crate::failures::{WATCHED, three_nodes, waits_at_failures, watch};
 use crate::{Row, choose};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::AckKind;
@@ -16,7 +16,7 @@ const REST: Duration = Duration::from_secs(130);
 
 /// Memory and failover with none, 100,000 and five million waiting messages, each for a topic of its own.
 pub(crate) fn waiting() -> Vec<Row> {
-    let (_, mut nodes) = three_nodes("");
+    let mut nodes = three_nodes();
     make_sessions(&nodes[0], WATCHED);
     let (mut rows, mut stored) = (Vec::new(), 0);
     for count in [0, 100_000, choose(5_000_000, 300_000)] {
@@ -38,7 +38,7 @@ pub(crate) fn waiting() -> Vec<Row> {
 
 /// A steady rate, and then a burst. Each message is for one of 1,000 connected persistent sessions.
 pub(crate) fn due() -> Vec<Row> {
-    let (_, nodes) = three_nodes("");
+    let nodes = three_nodes();
     make_sessions(&nodes[0], WATCHED + 1);
     let mut devices = Swarm::new(nodes[1].tcp());
     (0..WATCHED).for_each(|n| _ = devices.connect(&away(n)));
@@ -49,9 +49,8 @@ pub(crate) fn due() -> Vec<Row> {
     let left = (UNIX_EPOCH + Duration::from_secs(due)).elapsed().expect_err("all are stored in time").duration();
     let due_at = Instant::now() + left;
     std::thread::sleep(left.saturating_sub(Duration::from_secs(1)));
-    let (late, bystander) =
-        watch(nodes[2].tcp(), WATCHED..WATCHED + 1, 0, || lateness(&mut devices, count, |_| due_at));
-    let figure = format!("{:.1?}; {:.0?}", late[late.len() - 1], bystander.longest);
+    let (late, bystander) = watch(nodes[2].tcp(), WATCHED..WATCHED + 1, || lateness(&mut devices, count, |_| due_at));
+    let figure = format!("{:.1?}; {bystander:.0?}", late[late.len() - 1]);
     vec![steady, Row::new(format!("{count} fall due at once: the last arrives after; a bystander's wait"), figure)]
 }
 

@@ -2,38 +2,22 @@
 //! runs this program.
 //!
 //! The arguments name groups of figures; the default is all groups. `BIFRO_FIGURES_SHORT=1` uses fewer and shorter
-//! runs. Broker and generator are separate processes. If they are "pinned", the broker has CPU 0 and the generator
-//! CPU 1.
-//!
-//! `isolation:tenants` measures only the rows about noisy neighbours, and `isolation:NAME` only one of them.
+//! runs.
 
 mod absent;
-mod api;
-mod backlogs;
 mod cluster;
 mod columns;
 mod connectors;
 mod cpus;
 mod delayed;
 mod durable;
-mod flow;
-mod forwarding;
-mod generator;
-mod idle;
-mod isolation;
+mod failures;
 mod logins;
 mod memory;
-mod neighbours;
-mod ranges;
-mod replicated;
 mod requests;
 mod rolling;
-mod straggler;
-mod syscalls;
 mod users;
 mod workers;
-
-use std::time::Duration;
 
 /// One line of the table.
 struct Row {
@@ -63,31 +47,12 @@ fn choose<T>(full: T, short: T) -> T {
     if is_short() { short } else { full }
 }
 
-/// How long one measurement of a rate takes.
-fn span() -> Duration {
-    choose(Duration::from_secs(10), Duration::from_secs(3))
-}
-
-/// The rows of a group that the arguments select, as `GROUP:ROW`.
-fn selected_rows(group: &str) -> Vec<String> {
-    std::env::args().filter_map(|one| Some(one.strip_prefix(group)?.strip_prefix(':')?.to_owned())).collect()
-}
-
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
     let all: [(&str, Measure); _] = [
-        ("syscalls", syscalls::measure),
-        ("isolation", isolation::measure),
-        ("straggler", straggler::measure),
-        ("idle", idle::measure),
         ("memory", memory::measure),
-        ("queued", durable::queued),
         ("retained", durable::retained),
-        ("drained", backlogs::drained),
-        ("failover", backlogs::failover),
         ("absent", absent::run),
-        ("replaced", backlogs::replaced),
-        ("durable", durable::measure),
         ("connectors", connectors::measure),
         ("columns", columns::measure),
         ("sparkplug", columns::sparkplug),
@@ -97,19 +62,15 @@ fn main() {
         ("delayed", delayed::waiting),
         ("due", delayed::due),
         ("requests", requests::measure),
-        ("api", api::measure),
         ("users", users::measure),
         ("logins", logins::measure),
         ("cluster", cluster::measure),
-        ("ranges", ranges::measure),
-        ("replicated", replicated::measure),
-        ("forwarding", forwarding::measure),
         ("rolling", rolling::measure),
         ("upgrade", rolling::upgrade),
     ];
     let mut rows = Vec::new();
     for (name, measure) in all {
-        if wanted.is_empty() || wanted.iter().any(|one| one.split(':').next() == Some(name)) {
+        if wanted.is_empty() || wanted.iter().any(|one| one == name) {
             eprintln!("measuring: {name}");
             rows.extend(measure());
         }

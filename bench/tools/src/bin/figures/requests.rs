@@ -1,6 +1,6 @@
 //! Many requests wait at once on one node of three. Their device is on another.
 
-use crate::backlogs::three_nodes;
+use crate::failures::three_nodes;
 use crate::{Row, choose};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -13,7 +13,7 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 pub(crate) fn measure() -> Vec<Row> {
-    let (count, (_, nodes)) = (choose(10_000, 1_000), three_nodes(""));
+    let (count, nodes) = (choose(10_000, 1_000), three_nodes());
     let (api, mut device) = (Api::of(&nodes[0]), Client::connect(nodes[1].tcp(), Version::V5, "device"));
     device.subscribe("cmd/+", QoS::AtLeastOnce);
     let (before, began) = (nodes[0].resident_bytes(), Instant::now());
