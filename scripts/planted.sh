@@ -24,5 +24,5 @@ finds() {
 finds 'is lost|which is not message' "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 3
 BIFRO_PLANTED=IgnoreStateOfTable finds 'is there' "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 1 --aim journal
 BIFRO_PLANTED=ConvertWithoutBody finds 'message is missing' "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 3
-finds ': lost, ' scripts/soak.sh --minutes 5
-finds ': lost, ' scripts/soak.sh --minutes 10 --cluster
+finds ': (Skipped|Lost) ' scripts/soak.sh --minutes 5
+finds ': (Skipped|Lost) ' scripts/soak.sh --minutes 10 --cluster

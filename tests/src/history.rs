@@ -1,16 +1,16 @@
 //! Records what clients sent and received, and checks it against the broker's guarantees.
 //!
-//! A [`History`] lists the [`Event`]s of one thread's clients in order. [`check()`] compares it with the promises and
-//! returns every [`Violation`]. It is pure: no sockets, no clock.
+//! The [`Checker`] compares [`Event`]s with [`Promise`]s, and finds every [`Violation`]. It is pure: no sockets, no
+//! clock. A test gives it the events as they occur, or keeps them in a [`History`], which can also explain a violation.
 //!
 //! # Model
 //! A *stream* is what one publisher sends to one topic, numbered from 0. An *audience* is one subscriber, or all
 //! members of one shared group together. Rules, per audience and stream:
 //! - what the broker has acknowledged arrives and is kept (unless the promise is at most once);
-//! - first deliveries have increasing numbers, if the promise is ordered [MQTT-4.6.0-6];
+//! - first deliveries have increasing numbers, if the promise has an [`Order`] [MQTT-4.6.0-6];
 //! - duplicates occur only where MQTT allows them: never at QoS 2; at QoS 1 with DUP set [MQTT-3.3.1-1] or after a
 //!   group member left with the message; at QoS 0 and 1 after the publisher resent it as a new message, which happens
-//!   only for an unacknowledged QoS 1 publish;
+//!   only for an unacknowledged QoS 1 publish; at QoS 1 also after a failure ([`Guarantee::AtLeastOnceUnmarked`]);
 //! - nothing arrives that was not published before, or that nobody promised.
 //!
 //! Per client id: once two connections both have their CONNACK, at most one of them is served for later requests.
@@ -19,7 +19,9 @@ mod check;
 #[cfg(test)]
 mod tests;
 
-pub use check::{Violation, check};
+pub use check::{Checker, Counts, Violation, check};
+
+use bifro_core::message::QoS;
 
 /// Identifies a message by stream and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -51,6 +53,12 @@ impl Mark {
         payload[Self::BYTES..].iter().all(|&byte| byte == mark.filler()).then_some(mark)
     }
 
+    /// The next message of its stream.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self { seq: self.seq + 1, ..self }
+    }
+
     const fn filler(self) -> u8 {
         self.seq.to_be_bytes()[3] ^ self.stream.to_be_bytes()[3]
     }
@@ -66,6 +74,11 @@ pub enum Event {
     },
     /// The broker took it over: PUBACK or PUBREC without an error, or, at QoS 0, whatever proves that it was taken.
     Acknowledged {
+        /// The message.
+        mark: Mark,
+    },
+    /// The broker refused it, and the publisher gave it up. It may still arrive, at any place in its stream.
+    Refused {
         /// The message.
         mark: Mark,
     },
@@ -107,6 +120,24 @@ pub enum Event {
     },
 }
 
+impl Event {
+    /// An audience has got a message and kept it. For tests in which neither the member nor DUP matters.
+    pub const fn received(audience: u32, mark: Mark) -> Self {
+        Self::Received { audience, member: 0, mark, dup: false, kept: true }
+    }
+
+    /// The message that it is about, if any.
+    pub const fn mark(&self) -> Option<Mark> {
+        match *self {
+            Self::Published { mark }
+            | Self::Acknowledged { mark }
+            | Self::Refused { mark }
+            | Self::Received { mark, .. } => Some(mark),
+            Self::Departed { .. } | Self::Connected { .. } | Self::Served { .. } => None,
+        }
+    }
+}
+
 /// What is promised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Guarantee {
@@ -114,8 +145,33 @@ pub enum Guarantee {
     AtMostOnce,
     /// Not lost once acknowledged, comes again with DUP.
     AtLeastOnce,
+    /// Not lost once acknowledged, may come again without DUP. A node sends a QoS 1 message again to the next leader of
+    /// a range, and nobody can mark that copy.
+    AtLeastOnceUnmarked,
     /// Not lost once acknowledged, never comes twice.
     ExactlyOnce,
+}
+
+impl Guarantee {
+    /// What a QoS promises although nodes fail.
+    pub const fn through_failures(qos: QoS) -> Self {
+        match qos {
+            QoS::AtMostOnce => Self::AtMostOnce,
+            QoS::AtLeastOnce => Self::AtLeastOnceUnmarked,
+            QoS::ExactlyOnce => Self::ExactlyOnce,
+        }
+    }
+}
+
+/// The order of first deliveries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// None is promised.
+    Any,
+    /// The numbers rise.
+    Rising,
+    /// The numbers rise by one, because the publisher gives up nothing. So a loss shows at once.
+    Gapless,
 }
 
 /// A promise to an audience about a part of a stream.
@@ -129,8 +185,15 @@ pub struct Promise {
     pub from: u32,
     /// The delivery guarantee.
     pub guarantee: Guarantee,
-    /// Numbers come in order.
-    pub ordered: bool,
+    /// The order of first deliveries.
+    pub order: Order,
+}
+
+impl Promise {
+    /// A promise about a whole stream.
+    pub const fn new(audience: u32, stream: u32, guarantee: Guarantee, order: Order) -> Self {
+        Self { audience, stream, from: 0, guarantee, order }
+    }
 }
 
 /// Events in the order they occurred.

@@ -21,7 +21,7 @@ fn received(member: u32, seq: u32, dup: bool) -> Event {
 }
 
 fn promise(guarantee: Guarantee) -> Promise {
-    Promise { audience: 7, stream: 1, from: 0, guarantee, ordered: true }
+    Promise::new(7, 1, guarantee, Order::Rising)
 }
 
 fn violations(guarantee: Guarantee, events: &[Event]) -> Vec<Violation> {
@@ -99,6 +99,63 @@ fn overtaking_is_found_and_a_redelivery_is_no_overtaking() {
     let overtaken = [Violation::OutOfOrder { audience: 7, mark: MARK, after: 1 }];
     assert_eq!(violations(Guarantee::AtLeastOnce, &twice), overtaken);
     assert_eq!(violations(Guarantee::AtMostOnce, &events), overtaken);
+}
+
+#[test]
+fn through_failures_qos_1_may_repeat_but_is_neither_lost_nor_overtaken() {
+    let [once, exactly] = [QoS::AtLeastOnce, QoS::ExactlyOnce].map(Guarantee::through_failures);
+    let twice = [published(0), acknowledged(0), received(0, 0, false), received(0, 0, false)];
+    assert_eq!(violations(once, &twice), []);
+    assert_eq!(violations(exactly, &twice), [Violation::Repeated { audience: 7, mark: MARK }]);
+    assert_eq!(violations(once, &twice[..2]), [Violation::Lost { audience: 7, mark: MARK }]);
+    let swapped = [published(0), published(1), received(0, 1, false), received(0, 0, false)];
+    assert_eq!(violations(once, &swapped), [Violation::OutOfOrder { audience: 7, mark: MARK, after: 1 }]);
+}
+
+#[test]
+fn a_refused_message_has_no_place_in_the_order_but_comes_only_once() {
+    let sent = [published(0), published(1), published(2), Event::Refused { mark: mark(1) }];
+    let arrivals = |order: &[u32]| {
+        let events = Vec::from_iter(sent.into_iter().chain(order.iter().map(|seq| received(0, *seq, false))));
+        violations(Guarantee::ExactlyOnce, &events)
+    };
+    for order in [&[0, 2][..], &[1, 0, 2], &[0, 2, 1]] {
+        assert_eq!(arrivals(order), [], "{order:?}");
+    }
+    assert_eq!(arrivals(&[2, 1, 0]), [Violation::OutOfOrder { audience: 7, mark: MARK, after: 2 }]);
+    assert_eq!(arrivals(&[1, 1]), [Violation::Repeated { audience: 7, mark: mark(1) }]);
+}
+
+#[test]
+fn a_gap_shows_at_once_where_none_is_allowed() {
+    let events = [published(0), published(1), published(2), received(0, 0, false), received(0, 2, false)];
+    let found = |order| {
+        let promise = Promise { order, ..promise(Guarantee::AtLeastOnce) };
+        Checker::of(&History { events: events.to_vec() }, &[promise]).found().to_vec()
+    };
+    assert_eq!(found(Order::Gapless), [Violation::Skipped { audience: 7, mark: mark(1), by: 2 }]);
+    assert_eq!(found(Order::Rising), []);
+}
+
+#[test]
+fn a_message_is_missing_for_each_audience_until_it_arrives() {
+    let mut checker = Checker::new([7, 8].map(|to| Promise::new(to, 1, Guarantee::AtLeastOnceUnmarked, Order::Any)));
+    (0..3).flat_map(|seq| [published(seq), acknowledged(seq), acknowledged(seq)]).for_each(|it| checker.record(it));
+    [(7, 2), (7, 0), (8, 1), (7, 0)].into_iter().for_each(|(to, seq)| checker.record(Event::received(to, mark(seq))));
+    assert_eq!(Vec::from_iter(checker.missing()), [(7, mark(1)), (8, mark(0)), (8, mark(2))]);
+    assert!(!checker.has_all(7));
+    checker.record(Event::received(7, mark(1)));
+    assert_eq!([7, 8].map(|to| (checker.has_all(to), checker.next(to, 1))), [(true, 3), (false, 2)]);
+    assert_eq!(checker.counts(), Counts { acknowledged: 3, received: 4, repeated: 1 });
+    assert_eq!(checker.found(), []);
+}
+
+#[test]
+#[should_panic(expected = "Lost { audience: 7, mark: Mark { stream: 1, seq: 0 } }\nthe story of 0")]
+fn a_broken_promise_fails_the_test_with_its_story() {
+    let history = History { events: vec![published(0), acknowledged(0)] };
+    let checker = Checker::of(&history, &[promise(Guarantee::AtLeastOnce)]);
+    checker.assert_kept_with(|_, mark| format!("the story of {}", mark.seq));
 }
 
 #[test]

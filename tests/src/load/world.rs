@@ -1,7 +1,7 @@
 //! Publishers and subscribers on one swarm, and their common history.
 
 use super::{Incoming, Publisher, Subscriber, Swarm};
-use crate::history::{Event, History, Promise, Violation, check};
+use crate::history::{Checker, Event, History, Mark, Promise};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -184,25 +184,21 @@ impl World {
     /// If a promise was broken.
     pub fn expect_kept(&mut self, promises: &[Promise]) {
         self.progress = Instant::now();
-        let violations = loop {
+        let checker = loop {
             self.turn();
             if self.progress.elapsed() < SILENCE {
                 continue;
             }
-            let violations = check(&self.history, promises);
-            let is_incomplete = violations.iter().any(|violation| matches!(violation, Violation::Lost { .. }));
-            if !is_incomplete || self.progress.elapsed() >= crate::PATIENCE {
-                break violations;
+            let checker = Checker::of(&self.history, promises);
+            if checker.missing().next().is_none() || self.progress.elapsed() >= crate::PATIENCE {
+                break checker;
             }
         };
-        let shown = &violations[..violations.len().min(10)];
-        let (seed, count) = (self.seed, violations.len());
-        assert!(violations.is_empty(), "seed {seed:#x}: {count} violations: {shown:#?}\n{}", self.story(shown));
+        checker.assert_kept_with(|audience, mark| format!("seed {:#x}\n{}", self.seed, self.story(audience, mark)));
     }
 
-    /// The events and subscribers related to the first violation that concerns a message.
-    fn story(&self, violations: &[Violation]) -> String {
-        let Some((audience, mark)) = violations.iter().find_map(Violation::concerns) else { return String::new() };
+    /// The events and subscribers related to a violation.
+    fn story(&self, audience: u32, mark: Mark) -> String {
         let members = self.subscribers.iter().filter(|subscriber| subscriber.audience == audience);
         let mut story = members.take(3).map(|member| format!("{member:#?}\n")).collect::<String>();
         for (time, event) in self.history.events().iter().enumerate() {

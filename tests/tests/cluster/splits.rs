@@ -11,7 +11,8 @@ use bifro_mqtt::codec::AckKind;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_tests::PATIENCE;
 use bifro_tests::client::Client;
-use std::collections::{BTreeMap, BTreeSet};
+use bifro_tests::history::{Checker, Event, Guarantee, Mark, Order, Promise};
+use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -24,19 +25,25 @@ fn connect(node: u8, id: &str) -> Client {
     Client::connect_with(([10, 78, 0, node], 1883).into(), &kept(id)).0
 }
 
-fn topic(id: &str, number: u16) -> String {
-    format!("{id}/{}", number % 2)
+/// Publishers are numbered through all splits. Each has one stream for each QoS.
+fn mark_of(publisher: u32, number: u16) -> Mark {
+    Mark { stream: 2 * publisher + u32::from(number % 2), seq: number.into() }
 }
 
-fn send(client: &mut Client, id: &str, number: u16, dup: bool) {
+fn id_of(publisher: u32) -> String {
+    format!("publisher-{publisher}")
+}
+
+fn send(client: &mut Client, publisher: u32, number: u16, dup: bool) {
+    let mark = mark_of(publisher, number);
     client.send(&Packet::Publish(Publish {
         dup,
         qos: if number % 2 == 1 { QoS::ExactlyOnce } else { QoS::AtLeastOnce },
         retain: false,
-        topic: &topic(id, number),
+        topic: &format!("stream/{}", mark.stream),
         packet_id: PacketId::new(number),
         properties: PublishProperties::default(),
-        payload: &number.to_be_bytes(),
+        payload: &mark.payload(Mark::BYTES),
     }));
 }
 
@@ -53,10 +60,10 @@ fn read_answers(client: &mut Client, answers: &mut BTreeMap<u16, bool>, leaves_a
     }
 }
 
-/// Returns the messages that were taken, and how many were repeated.
-fn publish(mut client: Client, id: &str, leaves_after: Option<Duration>) -> (Vec<(String, u16)>, usize) {
+/// Returns what has happened to the messages, and how many were repeated.
+fn publish(mut client: Client, publisher: u32, leaves_after: Option<Duration>) -> (Vec<Event>, usize) {
     for number in 1..=MESSAGES {
-        send(&mut client, id, number, false);
+        send(&mut client, publisher, number, false);
         sleep(PACE);
     }
     let mut answers = BTreeMap::new();
@@ -64,29 +71,25 @@ fn publish(mut client: Client, id: &str, leaves_after: Option<Duration>) -> (Vec
     drop(client);
     // What the old node still has gets the chance to come first.
     sleep(Duration::from_secs(2));
-    let (mut client, repeated) = (connect(1, id), usize::from(MESSAGES) - answers.len());
+    let (mut client, repeated) = (connect(1, &id_of(publisher)), usize::from(MESSAGES) - answers.len());
     (1..=MESSAGES)
         .filter(|number| !answers.contains_key(number))
-        .for_each(|number| send(&mut client, id, number, true));
+        .for_each(|number| send(&mut client, publisher, number, true));
     read_answers(&mut client, &mut answers, None);
-    assert_eq!(answers.len(), usize::from(MESSAGES), "a healthy node has closed {id}");
-    (
-        answers.into_iter().filter(|(_, is_taken)| *is_taken).map(|(number, _)| (topic(id, number), number)).collect(),
-        repeated,
-    )
+    assert_eq!(answers.len(), usize::from(MESSAGES), "a healthy node has closed publisher {publisher}");
+    let events = answers.into_iter().flat_map(|(number, is_taken)| {
+        let mark = mark_of(publisher, number);
+        [Event::Published { mark }, if is_taken { Event::Acknowledged { mark } } else { Event::Refused { mark } }]
+    });
+    (events.collect(), repeated)
 }
 
-fn expect_in_order(reader: &mut Client, mut owed: BTreeSet<(String, u16)>) {
-    let mut latest = BTreeMap::new();
-    while !owed.is_empty() {
+fn read_all(reader: &mut Client, audience: u32, checker: &mut Checker) {
+    while !checker.has_all(audience) {
         let received = reader.recv();
         let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
         reader.ack(AckKind::PubAck, publish.packet_id.expect("QoS 1"));
-        let (topic, number) = (publish.topic, u16::from_be_bytes(publish.payload.try_into().expect("a number")));
-        if owed.remove(&(topic.to_owned(), number)) {
-            let before = latest.insert(topic.to_owned(), number);
-            assert!(before < Some(number), "on {topic}, {number} comes for the first time after {before:?}");
-        }
+        checker.record(Event::received(audience, Mark::parse(publish.payload).expect("payloads arrive whole")));
     }
 }
 
@@ -107,25 +110,33 @@ fn split_and_check(network: &Network, splits: std::ops::Range<u64>) {
         reader.subscribe("#", QoS::AtLeastOnce);
         reader.disconnect();
     }
+    let mut checker = Checker::default();
     for split in splits {
         network.wait_for_replicas();
         let length = Duration::from_millis(9_000 + Prng::new(split).below(2_000));
-        let ids = Vec::from_iter((0..PUBLISHERS).map(|publisher| format!("{split}-{publisher}")));
-        let clients = Vec::from_iter(ids.iter().map(|id| connect(3, id)));
+        let numbers = split as u32 * PUBLISHERS..(split as u32 + 1) * PUBLISHERS;
+        for stream in 2 * numbers.start..2 * numbers.end {
+            for audience in 0..readers.len() as u32 {
+                checker.promise(Promise::new(audience, stream, Guarantee::AtLeastOnceUnmarked, Order::Rising));
+            }
+        }
+        let clients = Vec::from_iter(numbers.clone().map(|publisher| connect(3, &id_of(publisher))));
         network.cut(&[3], &[1, 2]);
-        let publishers = Vec::from_iter((0..).zip(ids).zip(clients).map(|((nth, id), client)| {
+        let publishers = Vec::from_iter((0..).zip(numbers).zip(clients).map(|((nth, publisher), client)| {
             std::thread::spawn(move || {
                 sleep(2 * PACE * nth);
                 // Some leave shortly before their first deadline, and the others stay until the node closes them.
-                publish(client, &id, (nth % 4 == 3).then_some(Duration::from_secs(8)))
+                publish(client, publisher, (nth % 4 == 3).then_some(Duration::from_secs(8)))
             })
         }));
         sleep(length);
         network.script(&["heal"]);
-        let (taken, repeated): (Vec<_>, Vec<_>) = publishers.into_iter().map(|it| it.join().expect("it ends")).unzip();
-        let taken = BTreeSet::from_iter(taken.concat());
-        eprintln!("split {split} of {length:?}: {} taken, {} repeated", taken.len(), repeated.iter().sum::<usize>());
-        readers.into_iter().for_each(|id| expect_in_order(&mut connect(2, id), taken.clone()));
+        let (events, repeated): (Vec<_>, Vec<_>) = publishers.into_iter().map(|it| it.join().expect("it ends")).unzip();
+        events.into_iter().flatten().for_each(|event| checker.record(event));
+        let (taken, repeated) = (checker.counts().acknowledged, repeated.iter().sum::<usize>());
+        eprintln!("split {split} of {length:?}: {taken} taken so far, {repeated} repeated");
+        (0..).zip(readers).for_each(|(audience, id)| read_all(&mut connect(2, id), audience, &mut checker));
+        checker.assert_kept();
         network.wait_for(|_| 3, |_| 0);
     }
 }

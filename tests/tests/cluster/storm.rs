@@ -7,12 +7,12 @@ use bifro_core::rng::Prng;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::client::{AckKind, Client, ConnectOptions};
 use bifro_tests::cluster::LONG_QUEUES;
+use bifro_tests::history::{Checker, Counts, Event, Guarantee, Mark, Order, Promise};
 use bifro_tests::{Broker, until};
-use std::collections::{BTreeMap, HashSet};
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 const SUBSCRIBERS: usize = 6;
@@ -37,7 +37,23 @@ struct World {
     clients: Clients,
     addresses: Addresses,
     is_over: AtomicBool,
-    expected: Mutex<Option<HashSet<String>>>,
+    /// The publishers have ended, so nothing more is acknowledged.
+    is_all_sent: AtomicBool,
+    /// A publisher's number is its stream, and a subscriber's number is its audience.
+    checker: Mutex<Checker>,
+}
+
+impl World {
+    fn new(clients: Clients, addresses: Addresses) -> Self {
+        let promise = |to, stream| Promise::new(to, stream, Guarantee::AtLeastOnceUnmarked, Order::Gapless);
+        let promises = (0..SUBSCRIBERS as u32).flat_map(|to| (0..PUBLISHERS as u32).map(move |of| promise(to, of)));
+        let checker = Mutex::new(Checker::new(promises));
+        Self { clients, addresses, is_over: false.into(), is_all_sent: false.into(), checker }
+    }
+
+    fn checker(&self) -> MutexGuard<'_, Checker> {
+        self.checker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Has everybody end when whoever holds it fails: a test that fails says so at once.
@@ -47,7 +63,7 @@ impl Drop for Alarm<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.is_over.store(true, Ordering::Relaxed);
-            self.0.expected.lock().expect("nobody panics with it").get_or_insert_default();
+            self.0.is_all_sent.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -103,11 +119,13 @@ fn publisher(n: usize, world: &World) -> Sent {
     let mut seen = Sent::default();
     let mut begun = Instant::now();
     while !world.is_over.load(Ordering::Relaxed) {
-        let sent = seen.messages;
-        client.publish(&format!("storm/{n}"), format!("{n}.{sent}").as_bytes(), QoS::AtLeastOnce, false);
+        let mark = Mark { stream: n as u32, seq: seen.messages as u32 };
+        world.checker().record(Event::Published { mark });
+        client.publish(&format!("storm/{n}"), &mark.payload(Mark::BYTES), QoS::AtLeastOnce, false);
         let answer = client.recv_within(SHORT).flatten();
         match answer.as_ref().map(|answer| answer.packet()) {
             Some(Packet::PubAck(ack)) if !ack.reason.is_error() => {
+                world.checker().record(Event::Acknowledged { mark });
                 seen.messages += 1;
                 seen.waits.push(begun..Instant::now());
                 begun = Instant::now();
@@ -122,19 +140,18 @@ fn publisher(n: usize, world: &World) -> Sent {
     seen
 }
 
-/// Receives on a session, resuming it on any available node. Returns the count of each message and the number of
-/// disconnects.
-fn subscriber(n: usize, world: &World) -> (BTreeMap<String, u32>, u32) {
+/// Receives on a session, resuming it on any available node. Returns the number of disconnects.
+fn subscriber(n: usize, world: &World) -> u32 {
     let mut rng = Prng::new(1_000 + n as u64);
     let options = kept(&format!("subscriber-{n}"));
     let mut client = connect(world, n, &options, &mut rng);
-    let (mut heard, mut disconnects) = (BTreeMap::new(), 0);
-    let mut over_since = None;
+    let (mut disconnects, mut over_since) = (0, None);
     loop {
         match client.recv_within(Duration::from_millis(200)) {
             Some(Some(received)) => match received.packet() {
                 Packet::Publish(publish) => {
-                    *heard.entry(String::from_utf8_lossy(publish.payload).into_owned()).or_default() += 1;
+                    let mark = Mark::parse(publish.payload).expect("payloads arrive whole");
+                    world.checker().record(Event::received(n as u32, mark));
                     if let Some(id) = publish.packet_id {
                         client.ack(AckKind::PubAck, id);
                     }
@@ -152,20 +169,18 @@ fn subscriber(n: usize, world: &World) -> (BTreeMap<String, u32>, u32) {
         if world.clients == Clients::Anywhere && rng.below(2_000) == 0 {
             client = connect(world, n, &options, &mut rng);
         }
-        if let Some(expected) = &*world.expected.lock().expect("nobody panics with it") {
+        if world.is_all_sent.load(Ordering::Relaxed) {
             let since = *over_since.get_or_insert_with(Instant::now);
-            let is_complete = expected.iter().all(|message| heard.contains_key(message));
-            if is_complete || since.elapsed() > Duration::from_secs(20) {
-                return (heard, disconnects);
+            if world.checker().has_all(n as u32) || since.elapsed() > Duration::from_secs(20) {
+                return disconnects;
             }
         }
     }
 }
 
-/// Clients on all of these nodes while `weather` changes them; then every session must have every message.
+/// Clients on all of these nodes while `weather` changes them; then every session must have every message, in order.
 pub(crate) fn under(addresses: &Addresses, seed: u64, clients: Clients, weather: impl FnOnce(&mut Prng)) -> Vec<Sent> {
-    let world =
-        World { clients, addresses: addresses.clone(), is_over: AtomicBool::new(false), expected: Mutex::new(None) };
+    let world = World::new(clients, addresses.clone());
     let mut rng = Prng::new(seed);
     for n in 0..SUBSCRIBERS {
         let mut client = connect(&world, n, &kept(&format!("subscriber-{n}")), &mut rng);
@@ -180,20 +195,13 @@ pub(crate) fn under(addresses: &Addresses, seed: u64, clients: Clients, weather:
         drop(alarm);
         world.is_over.store(true, Ordering::Relaxed);
         let mut seen: Vec<Sent> = publishers.into_iter().map(|publisher| publisher.join().expect("it ends")).collect();
-        let numbered = |(n, seen): (usize, &Sent)| (0..seen.messages).map(move |sent| format!("{n}.{sent}"));
-        let all: HashSet<String> = seen.iter().enumerate().flat_map(numbered).collect();
-        *world.expected.lock().expect("nobody panics with it") = Some(all.clone());
-        let mut repeated = 0;
-        for (n, subscriber) in subscribers.into_iter().enumerate() {
-            let (heard, disconnects) = subscriber.join().expect("it ends");
-            let lost: Vec<_> = all.iter().filter(|message| !heard.contains_key(*message)).collect();
-            let some = &lost[..lost.len().min(20)];
-            assert!(lost.is_empty(), "subscriber {n} lost {} of {}: {some:?}", lost.len(), all.len());
-            repeated += heard.values().map(|times| times - 1).sum::<u32>();
-            seen.push(Sent { disconnects, ..Sent::default() });
+        world.is_all_sent.store(true, Ordering::Relaxed);
+        for subscriber in subscribers {
+            seen.push(Sent { disconnects: subscriber.join().expect("it ends"), ..Sent::default() });
         }
-        let count = all.len();
-        eprintln!("{count} messages acknowledged, none lost to {SUBSCRIBERS} sessions; {repeated} came more than once");
+        world.checker().assert_kept();
+        let Counts { acknowledged, repeated, .. } = world.checker().counts();
+        eprintln!("{acknowledged} messages acknowledged, none lost to {SUBSCRIBERS} sessions; {repeated} came again");
         seen
     })
 }

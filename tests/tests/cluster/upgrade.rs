@@ -8,6 +8,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_tests::client::{AckKind, Client};
 use bifro_tests::cluster::free_address;
+use bifro_tests::history::{Checker, Event, Guarantee, Mark, Order, Promise};
 use bifro_tests::process::{Crashed, binaries};
 use bifro_tests::release::{Release, begin, released, three, until_served};
 use bifro_tests::seccomp::{self, Action, IO_URING};
@@ -64,13 +65,13 @@ impl Roamer<'_> {
         let (mut client, mut sent, mut worst) = (self.enter(), 0, Duration::ZERO);
         while !is_over.load(Ordering::Relaxed) {
             let packet_id = PacketId::new(u16::try_from(sent % 60_000).expect("less than that") + 1).expect("not zero");
-            let (begun, payload) = (Instant::now(), sent.to_string());
+            let (begun, payload) = (Instant::now(), Mark { stream: 0, seq: sent }.payload(Mark::BYTES));
             let (mut dup, mut is_released) = (false, false);
             loop {
                 if is_released {
                     client.ack(AckKind::PubRel, packet_id);
                 } else {
-                    let (properties, payload) = (PublishProperties::default(), payload.as_bytes());
+                    let (properties, payload) = (PublishProperties::default(), &*payload);
                     let (qos, topic, packet_id) = (QoS::ExactlyOnce, "once", Some(packet_id));
                     let publish = Publish { dup, qos, retain: false, topic, packet_id, properties, payload };
                     client.send(&Packet::Publish(publish));
@@ -78,7 +79,7 @@ impl Roamer<'_> {
                 let answer = client.recv_within(SHORT).flatten();
                 match answer.as_ref().map(|answer| answer.packet()) {
                     Some(Packet::PubRec(ack)) => {
-                        assert!(!ack.reason.is_error(), "{payload} is refused: {answer:?}");
+                        assert!(!ack.reason.is_error(), "{sent} is refused: {answer:?}");
                         is_released = true;
                     }
                     Some(Packet::PubComp(_)) => break,
@@ -91,10 +92,10 @@ impl Roamer<'_> {
         (sent, worst)
     }
 
-    /// Counts how often an application gets each number (method B of QoS 2), until it has all that were sent and
-    /// nothing more comes.
-    fn receive(mut self, sent: &OnceLock<u32>) -> BTreeMap<u32, u32> {
-        let (mut client, mut heard) = (self.enter(), BTreeMap::new());
+    /// Lists the messages that an application gets (method B of QoS 2), until it has all that were sent and nothing
+    /// more comes.
+    fn receive(mut self, sent: &OnceLock<u32>) -> Vec<Mark> {
+        let (mut client, mut heard) = (self.enter(), Vec::new());
         let (mut held, mut quiet_since) = (HashSet::new(), Instant::now());
         loop {
             match client.recv_within(Duration::from_millis(100)) {
@@ -103,8 +104,7 @@ impl Roamer<'_> {
                         quiet_since = Instant::now();
                         let packet_id = publish.packet_id.expect("QoS 2 has one");
                         if held.insert(packet_id) {
-                            let text = std::str::from_utf8(publish.payload).expect("a text");
-                            *heard.entry(text.parse().expect("a number")).or_default() += 1;
+                            heard.push(Mark::parse(publish.payload).expect("payloads arrive whole"));
                         }
                         client.ack(AckKind::PubRec, packet_id);
                     }
@@ -219,8 +219,13 @@ fn nodes_are_upgraded_one_by_one_and_taken_back_and_nothing_is_lost() {
         course.sent.set(count).expect("only here");
         let heard = received.join().expect("it ends");
         eprintln!("{count} messages of QoS 2; the longest took {worst:?}");
-        let wrong: Vec<_> = (0..count).filter(|n| heard.get(n) != Some(&1)).map(|n| (n, heard.get(&n))).collect();
-        assert!(wrong.is_empty() && heard.len() == count as usize, "not once: {wrong:?}");
+        let mut checker = Checker::new([Promise::new(0, 0, Guarantee::ExactlyOnce, Order::Gapless)]);
+        for mark in (0..count).map(|seq| Mark { stream: 0, seq }) {
+            checker.record(Event::Published { mark });
+            checker.record(Event::Acknowledged { mark });
+        }
+        heard.into_iter().for_each(|mark| checker.record(Event::received(0, mark)));
+        checker.assert_kept();
     });
 }
 

@@ -5,6 +5,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::codec::AckKind;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
+use bifro_tests::history::{Event, Mark};
 use bifro_tests::{Broker, Client, ConnectOptions, PATIENCE};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,13 +23,22 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Further pauses before each round, while the load is held.
 const HELD_PAUSES: usize = 30;
 
-/// A topic, and a number.
-pub(crate) type Numbered = (String, u64);
+/// The streams of the load: one for each topic.
+pub(crate) const STREAMS: u32 = (DEVICES * TOPICS) as u32;
+
+fn topic_of(stream: u32) -> String {
+    format!("load/{}/{}", stream as usize / TOPICS, stream as usize % TOPICS)
+}
+
+/// The stream of a topic, if the load has that topic.
+pub(crate) fn stream_of(topic: &str) -> Option<u32> {
+    (0..STREAMS).find(|stream| topic_of(*stream) == topic)
+}
 
 /// Publishes on `load/DEVICE/N` until it is finished or dropped.
 pub(crate) struct Load {
     plan: Arc<Plan>,
-    devices: Vec<JoinHandle<Vec<Numbered>>>,
+    devices: Vec<JoinHandle<Vec<Event>>>,
 }
 
 struct Plan {
@@ -43,7 +53,7 @@ impl Load {
         let addresses = Mutex::new(nodes.iter().map(Broker::tcp).collect());
         let plan = Arc::new(Plan { qos, addresses, is_held: false.into(), has_ended: false.into() });
         let start = |index| {
-            let device = Device { plan: plan.clone(), index, attempts: 0, open: Vec::new(), acknowledged: Vec::new() };
+            let device = Device { plan: plan.clone(), index, attempts: 0, open: Vec::new(), events: Vec::new() };
             std::thread::spawn(|| device.run())
         };
         Self { devices: (0..DEVICES).map(start).collect(), plan }
@@ -59,11 +69,10 @@ impl Load {
         self.plan.is_held.store(is_held, Ordering::Relaxed);
     }
 
-    /// Completes the open exchanges, and returns the acknowledged numbers, except -1.
-    pub(crate) fn finish(mut self) -> Vec<Numbered> {
+    /// Completes the open exchanges, and returns what has happened to the numbers, except -1.
+    pub(crate) fn finish(mut self) -> Vec<Event> {
         self.plan.has_ended.store(true, Ordering::Relaxed);
-        let rounds = self.devices.drain(..).flat_map(|device| device.join().unwrap());
-        rounds.flat_map(|(topic, round)| [(topic.clone(), 2 * round), (topic, 2 * round + 1)]).collect()
+        self.devices.drain(..).flat_map(|device| device.join().unwrap()).collect()
     }
 }
 
@@ -76,7 +85,8 @@ impl Drop for Load {
 
 struct Exchange {
     id: PacketId,
-    message: Numbered,
+    /// The first of the two numbers in the message.
+    first: Mark,
     was_sent: bool,
     /// PUBREC has come.
     is_released: bool,
@@ -87,11 +97,11 @@ struct Device {
     index: usize,
     attempts: usize,
     open: Vec<Exchange>,
-    acknowledged: Vec<Numbered>,
+    events: Vec<Event>,
 }
 
 impl Device {
-    fn run(mut self) -> Vec<Numbered> {
+    fn run(mut self) -> Vec<Event> {
         let (mut client, mut ids) = (None, (1..=u16::MAX).cycle().filter_map(PacketId::new));
         for round in 0.. {
             for _ in (0..HELD_PAUSES).take_while(|_| self.plan.is_held.load(Ordering::Relaxed)) {
@@ -100,8 +110,9 @@ impl Device {
             if self.plan.has_ended.load(Ordering::Relaxed) {
                 break;
             }
-            let messages = (0..TOPICS).map(|topic| (format!("load/{}/{topic}", self.index), round));
-            let exchange = |(message, id)| Exchange { id, message, was_sent: false, is_released: false };
+            let messages =
+                (0..TOPICS).map(|topic| Mark { stream: (self.index * TOPICS + topic) as u32, seq: 2 * round });
+            let exchange = |(first, id)| Exchange { id, first, was_sent: false, is_released: false };
             self.open = messages.zip(&mut ids).map(exchange).collect();
             let began = Instant::now();
             while !self.open.is_empty() && !self.plan.addresses.lock().unwrap().is_empty() {
@@ -110,7 +121,7 @@ impl Device {
                 std::thread::sleep(PAUSE);
             }
         }
-        self.acknowledged
+        self.events
     }
 
     /// Tries the next node.
@@ -129,13 +140,13 @@ impl Device {
 
     /// Completes the open exchanges. `None` if the connection is lost. A refused message is given up.
     fn complete(&mut self, mut client: Client) -> Option<Client> {
-        for Exchange { id, message: (topic, number), was_sent, is_released } in &mut self.open {
+        for Exchange { id, first, was_sent, is_released } in &mut self.open {
             if *is_released {
                 client.ack(AckKind::PubRel, *id);
                 continue;
             }
             let (dup, qos) = (std::mem::replace(was_sent, true), self.plan.qos);
-            let text = format!("[{}, -1, {}]", 2 * *number, 2 * *number + 1);
+            let (topic, text) = (&*topic_of(first.stream), format!("[{}, -1, {}]", first.seq, first.next().seq));
             let (packet_id, properties, payload) = (Some(*id), PublishProperties::default(), text.as_bytes());
             client.send(&Packet::Publish(Publish { dup, qos, retain: false, topic, packet_id, properties, payload }));
         }
@@ -144,8 +155,14 @@ impl Device {
             let packet = received.packet();
             let (Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack)) = &packet else { return None };
             let at = self.open.iter().position(|open| open.id == ack.packet_id).expect("an open exchange");
-            let is_taken = !ack.reason.is_error() && !self.open[at].is_released;
-            self.acknowledged.extend(is_taken.then(|| self.open[at].message.clone()));
+            let Exchange { first, is_released, .. } = self.open[at];
+            let is_taken = !ack.reason.is_error() && !is_released;
+            if !is_released {
+                for mark in [first, first.next()] {
+                    let answer = if is_taken { Event::Acknowledged { mark } } else { Event::Refused { mark } };
+                    self.events.extend([Event::Published { mark }, answer]);
+                }
+            }
             if is_taken && self.plan.qos == QoS::ExactlyOnce {
                 self.open[at].is_released = true;
                 client.ack(AckKind::PubRel, ack.packet_id);

@@ -3,14 +3,15 @@
 //!
 //! `BIFRO_CUT_SECONDS=120` makes the cut of the network longer than its 3 s.
 
-use super::load::{Load, Numbered};
+use super::load::{Load, STREAMS, stream_of};
 use super::nodes::{self, items, number, until_queue};
 use super::proxy::Proxy;
 use bifro_core::message::QoS;
 use bifro_tests::api::Api;
+use bifro_tests::history::{Checker, Counts, Event, Guarantee, Mark, Order, Promise};
 use bifro_tests::{Broker, cluster};
 use serde_json::{Value, json};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// The name of the connector.
@@ -100,7 +101,7 @@ pub(crate) fn run<T: Target>(target: &mut T, qos: QoS) {
     move_leaders(&nodes);
     recover(&nodes[0], "a move of the leaders");
 
-    let acknowledged = load.finish();
+    let sent = load.finish();
     until_drained(&nodes[0]);
     target.freeze();
     Api::of(&nodes[0]).ctl(&["queue", "replay", NAME, "--since", "1h"], 0);
@@ -110,9 +111,11 @@ pub(crate) fn run<T: Target>(target: &mut T, qos: QoS) {
     let queue = until_drained(&nodes[0]);
     assert_eq!((number(&queue, "dead_letters"), number(&queue, "dropped")), (0, 0), "{queue}");
     let (first, replayed) = split_replay(target.arrivals());
-    let duplicates = check(&acknowledged, &first, qos) + check(&acknowledged, &replayed, qos);
-    eprintln!("{} acknowledged, {} queued, {duplicates} duplicates", acknowledged.len(), queue["received"]);
-    assert!(duplicates == 0 || !T::IS_EXACTLY_ONCE || qos != QoS::ExactlyOnce, "{duplicates} duplicates");
+    let guarantee = if T::IS_EXACTLY_ONCE { Guarantee::through_failures(qos) } else { Guarantee::AtLeastOnceUnmarked };
+    for arrivals in [first, replayed] {
+        let Counts { acknowledged, repeated, .. } = check(&sent, &arrivals, guarantee, qos);
+        eprintln!("{acknowledged} acknowledged, {} queued, {repeated} duplicates", queue["received"]);
+    }
 }
 
 /// A replay changes the first part of each id.
@@ -177,24 +180,19 @@ fn move_leaders(nodes: &[Broker]) {
     }
 }
 
-/// Checks that nothing is lost or out of order, and that duplicates can be recognized. Returns their number.
-fn check(acknowledged: &[Numbered], arrivals: &[Arrival], qos: QoS) -> usize {
-    let promised: HashSet<&Numbered> = acknowledged.iter().collect();
-    let (mut ids, mut messages, mut latest) = (HashMap::new(), HashMap::new(), HashMap::new());
+/// Checks that nothing is lost or out of order, and that duplicates can be recognized by their ids.
+fn check(sent: &[Event], arrivals: &[Arrival], guarantee: Guarantee, qos: QoS) -> Counts {
+    let mut checker = Checker::new((0..STREAMS).map(|stream| Promise::new(0, stream, guarantee, Order::Rising)));
+    sent.iter().for_each(|event| checker.record(*event));
+    let (mut ids, mut marks) = (HashMap::new(), HashMap::new());
     for arrival @ Arrival { topic, payload, id } in arrivals {
-        let message: Numbered = (topic.clone(), payload.parse().unwrap_or_else(|_| panic!("{arrival:?}")));
-        assert_eq!(*messages.entry(id).or_insert_with(|| message.clone()), message, "two messages have the id {id}");
-        if let Some(first) = ids.get(&message) {
-            assert!(*first == id || qos != QoS::ExactlyOnce, "{arrival:?} has come before with the id {first}");
-            continue;
-        }
-        if promised.contains(&message) {
-            let before = latest.insert(topic, message.1);
-            assert!(before < Some(message.1), "{arrival:?} has come after {before:?}");
-        }
-        ids.insert(message, id);
+        let (Some(stream), Ok(seq)) = (stream_of(topic), payload.parse()) else { panic!("not sent: {arrival:?}") };
+        let mark = Mark { stream, seq };
+        assert_eq!(*marks.entry(id).or_insert(mark), mark, "two messages have the id {id}");
+        let first = *ids.entry(mark).or_insert(id);
+        assert!(first == id || qos != QoS::ExactlyOnce, "{arrival:?} has come before with the id {first}");
+        checker.record(Event::received(0, mark));
     }
-    let lost = Vec::from_iter(acknowledged.iter().filter(|message| !ids.contains_key(message)));
-    assert!(lost.is_empty(), "{} of {} are lost, first {:?}", lost.len(), acknowledged.len(), lost[0]);
-    arrivals.len() - ids.len()
+    checker.assert_kept();
+    checker.counts()
 }

@@ -5,7 +5,7 @@ use bifro_core::client::Version::V311;
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_mqtt::packet::Packet;
-use bifro_tests::history::{Guarantee, Promise};
+use bifro_tests::history::{Guarantee, Order, Promise};
 use bifro_tests::load::{Publisher, Subscriber, Subscription, World, seed, version_of};
 use bifro_tests::{Broker, Client, PATIENCE};
 use std::time::{Duration, Instant};
@@ -79,7 +79,7 @@ impl Killing {
                     QoS::ExactlyOnce => Guarantee::ExactlyOnce,
                     _ => Guarantee::AtLeastOnce,
                 };
-                promises.push(Promise { audience: n, stream: number, from: 0, guarantee, ordered: true });
+                promises.push(Promise::new(n, number, guarantee, Order::Rising));
             }
         }
         world.run_until("all subscribed", |world| world.subscribers.iter().all(Subscriber::is_ready));

@@ -5,7 +5,7 @@ use super::{broker, expect_both_shards, options};
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_tests::Broker;
-use bifro_tests::history::{Guarantee, Promise};
+use bifro_tests::history::{Guarantee, Order, Promise};
 use bifro_tests::load::{Publisher, Subscriber, Subscription, World, for_each_seed};
 
 const PUBLISHERS: u32 = 60;
@@ -64,7 +64,7 @@ fn deliver(broker: &Broker, seed: u64) {
                 QoS::AtLeastOnce => Guarantee::AtLeastOnce,
                 QoS::ExactlyOnce => Guarantee::ExactlyOnce,
             };
-            promises.push(Promise { audience: n, stream: number, from: 0, guarantee, ordered: true });
+            promises.push(Promise::new(n, number, guarantee, Order::Rising));
         }
     }
     world.run_until("all subscribed", |world| world.subscribers.iter().all(Subscriber::is_ready));

@@ -4,7 +4,7 @@ use super::{broker, expect_both_shards, options};
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_tests::Broker;
-use bifro_tests::history::{Event, Guarantee, Promise};
+use bifro_tests::history::{Event, Guarantee, Order, Promise};
 use bifro_tests::load::{Publisher, Subscriber, Subscription, World, for_each_seed};
 use std::collections::{HashMap, HashSet};
 
@@ -26,8 +26,8 @@ fn add_publishers(world: &mut World, prefix: &str, qos: impl Fn(u32) -> QoS) {
     }
 }
 
-fn promises(audience: u32, guarantee: Guarantee, ordered: bool) -> impl Iterator<Item = Promise> {
-    (0..PUBLISHERS).map(move |stream| Promise { audience, stream, from: 0, guarantee, ordered })
+fn promises(audience: u32, guarantee: Guarantee, order: Order) -> impl Iterator<Item = Promise> {
+    (0..PUBLISHERS).map(move |stream| Promise::new(audience, stream, guarantee, order))
 }
 
 /// [MQTT5-4.8.2-4]: each message goes to one member; two groups get each message once each.
@@ -47,7 +47,8 @@ fn each_message_goes_to_exactly_one_member_of_each_group_over_both_shards() {
         add_publishers(&mut world, &prefix, |n| QoS::from_bits((n % 2 + 1) as u8).expect("1 or 2"));
         world.run_until("all published", |world| world.publishers.iter().all(Publisher::is_done));
         let once = Guarantee::ExactlyOnce;
-        let all = promises(0, once, false).chain(promises(1, once, false)).chain(promises(2, once, true));
+        let all =
+            promises(0, once, Order::Any).chain(promises(1, once, Order::Any)).chain(promises(2, once, Order::Rising));
         world.expect_kept(&all.collect::<Vec<_>>());
         expect_spread(&world);
     });
@@ -114,7 +115,7 @@ fn come_and_go(broker: &Broker, seed: u64) {
     for guest in guests {
         world.depart(guest);
     }
-    world.expect_kept(&promises(0, Guarantee::AtLeastOnce, false).collect::<Vec<_>>());
+    world.expect_kept(&promises(0, Guarantee::AtLeastOnce, Order::Any).collect::<Vec<_>>());
 }
 
 /// $oshare: while the group stays as it is, one publisher's messages stay in order, whatever the member's window.
@@ -131,6 +132,6 @@ fn an_ordered_group_keeps_each_publishers_order_at_every_qos() {
         world.run_until("all subscribed", |world| world.subscribers.iter().all(Subscriber::is_ready));
         add_publishers(&mut world, &prefix, |n| QoS::from_bits((n % 3) as u8).expect("0 to 2"));
         world.run_until("all published", |world| world.publishers.iter().all(Publisher::is_done));
-        world.expect_kept(&promises(0, Guarantee::ExactlyOnce, true).collect::<Vec<_>>());
+        world.expect_kept(&promises(0, Guarantee::ExactlyOnce, Order::Rising).collect::<Vec<_>>());
     });
 }

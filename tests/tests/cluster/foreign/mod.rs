@@ -28,7 +28,7 @@ use super::storm::until_traffic;
 use bifro_core::timing::LINK_IDLE;
 use bifro_tests::cluster::{LONG_QUEUES, SECRET, free_address, table, wait_for};
 use bifro_tests::foreign::python_with_paho;
-use bifro_tests::history::{Guarantee, Promise};
+use bifro_tests::history::{Guarantee, Order, Promise};
 use bifro_tests::{Broker, PATIENCE, until};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -73,9 +73,9 @@ fn promises() -> Vec<Promise> {
             audience,
             stream: stream.number,
             from: 0,
-            guarantee: if qos.min(stream.qos) == 2 { Guarantee::ExactlyOnce } else { Guarantee::AtLeastOnce },
+            guarantee: if qos.min(stream.qos) == 2 { Guarantee::ExactlyOnce } else { Guarantee::AtLeastOnceUnmarked },
             // Pipelined messages may be reordered, and so may the records of the wanderer's two connections.
-            ordered: stream.window == 1 && audience != WANDERER,
+            order: if stream.window == 1 && audience != WANDERER { Order::Rising } else { Order::Any },
         })
     };
     AUDIENCES.into_iter().flat_map(to).collect()

@@ -1,6 +1,6 @@
 //! The history of all third-party clients, shared between their threads.
 
-use bifro_tests::history::{Event, History, Mark, Promise, Violation, check};
+use bifro_tests::history::{Checker, Event, History, Mark, Promise};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -137,50 +137,32 @@ impl Record {
     /// How many acknowledged messages somebody has not got yet.
     pub(super) fn lost(&self, promises: &[Promise]) -> usize {
         let history = self.inner().history.clone();
-        let is_lost = |violation: &&Violation| matches!(violation, Violation::Lost { .. });
-        check(&history, promises).iter().filter(is_lost).count()
+        Checker::of(&history, promises).missing().count()
     }
 
     /// Compares all with what was promised.
     pub(super) fn expect_kept(&self, promises: &[Promise]) {
         let inner = self.inner();
-        let once: HashSet<(u32, u32)> = promises
-            .iter()
-            .filter(|promise| promise.guarantee == bifro_tests::history::Guarantee::ExactlyOnce)
-            .map(|promise| (promise.audience, promise.stream))
-            .collect();
-        // A range that changes its leader is sent a message of QoS 1 again, which nobody could mark as a duplicate.
-        let may_come_twice = |violation: &Violation| match violation {
-            Violation::Repeated { audience, mark } => !once.contains(&(*audience, mark.stream)),
-            _ => false,
-        };
-        let (repeated, broken): (Vec<_>, Vec<_>) =
-            check(&inner.history, promises).into_iter().partition(may_come_twice);
+        let checker = Checker::of(&inner.history, promises);
         eprintln!(
             "acknowledged by stream {:?}; {} refused, {} of QoS 2 interrupted, {} without an answer; {} came again; {} connections ended",
             inner.acknowledged,
             inner.refused,
             inner.interrupted.len(),
             inner.in_flight.len(),
-            repeated.len(),
+            checker.counts().repeated,
             inner.disconnects
         );
         assert!(inner.faults.is_empty(), "{:#?}", inner.faults);
-        let shown = &broken[..broken.len().min(10)];
-        assert!(broken.is_empty(), "{} promises broken: {shown:#?}\n{}", broken.len(), inner.story(shown));
+        checker.assert_kept_with(|_, mark| inner.story(mark));
         assert!(inner.disconnects > 0, "nothing went wrong");
     }
 }
 
 impl Inner {
-    /// Everything that happened to the first mark of a violation.
-    fn story(&self, violations: &[Violation]) -> String {
-        let Some((_, wanted)) = violations.iter().find_map(Violation::concerns) else { return String::new() };
-        let tells = |event: &Event| match *event {
-            Event::Published { mark } | Event::Acknowledged { mark } | Event::Received { mark, .. } => mark == wanted,
-            _ => false,
-        };
-        let events = self.history.events().iter().enumerate().filter(|(_, event)| tells(event));
+    /// Everything that happened to a message.
+    fn story(&self, mark: Mark) -> String {
+        let events = self.history.events().iter().enumerate().filter(|(_, event)| event.mark() == Some(mark));
         events.map(|(time, event)| format!("{time}: {event:?}\n")).collect()
     }
 }

@@ -8,6 +8,7 @@ use bifro_core::rng::Prng;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::AckKind;
+use bifro_tests::history::{Event, Mark};
 use bifro_tests::{Broker, Client, ConnectOptions, Received};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpStream};
@@ -89,7 +90,7 @@ pub(super) fn end_session(id: &str, world: &World, mut rng: Prng) {
 
 /// A publish that is not complete. All have the same packet identifier, so that stale state in a broker shows.
 struct Exchange {
-    text: String,
+    mark: Mark,
     qos: QoS,
     was_sent: bool,
     has_pubrec: bool,
@@ -98,23 +99,25 @@ struct Exchange {
 impl Exchange {
     /// Goes on from where the last connection ended [MQTT-4.4.0-1]. `None` if this one ends too.
     fn complete(&mut self, client: &mut Client, topic: &str, world: &World) -> Option<()> {
+        let about = format!("{:?} on {topic}", self.mark);
         if !self.has_pubrec {
-            let (dup, qos, payload) = (std::mem::replace(&mut self.was_sent, true), self.qos, self.text.as_bytes());
+            let dup = std::mem::replace(&mut self.was_sent, true);
+            let (qos, payload) = (self.qos, &*self.mark.payload(Mark::BYTES));
             let (packet_id, properties) = (Some(PacketId::MIN), PublishProperties::default());
             client.send(&Packet::Publish(Publish { dup, qos, retain: false, topic, packet_id, properties, payload }));
-            let received = answer(client, &self.text)?;
+            let received = answer(client, &about)?;
             let (Packet::PubAck(ack) | Packet::PubRec(ack)) = received.packet() else { panic!("{received:?}") };
             if ack.reason.is_error() {
                 world.tally().refused += 1;
                 return Some(());
             }
-            world.tally().owe(&self.text, qos);
+            world.tally().record(Event::Acknowledged { mark: self.mark });
             self.has_pubrec = qos == QoS::ExactlyOnce;
         }
         if self.has_pubrec {
             client.ack(AckKind::PubRel, PacketId::MIN);
-            let received = answer(client, &self.text)?;
-            assert!(matches!(received.packet(), Packet::PubComp(_)), "{}: {received:?}", self.text);
+            let received = answer(client, &about)?;
+            assert!(matches!(received.packet(), Packet::PubComp(_)), "{about}: {received:?}");
         }
         Some(())
     }
@@ -128,26 +131,33 @@ pub(super) fn device(id: &str, kind: u64, world: &World, is_over: &AtomicBool, m
     if kind & 4 != 0 {
         (options.version, options.properties) = (Version::V311, Vec::new());
     }
-    let (topic, mut connects, mut open, mut _taken_over) = (format!("kills/{id}"), 0, None, None);
-    let will = |connects| format!("will {connects} of {id}");
+    let (topic, mut open, mut _taken_over) = (format!("kills/{id}"), None, None);
+    let [mut messages, mut wills] =
+        ["messages", "wills"].map(|what| world.tally().add_stream(format!("{what} of {id}"), qos));
+    let publish = |next: &mut Mark| {
+        let mark = std::mem::replace(next, next.next());
+        world.tally().record(Event::Published { mark });
+        mark
+    };
     while !is_over.load(Ordering::Relaxed) {
+        // Each attempt has its own will, and only the last one is owed.
+        let mut last_will = wills;
         let mut client = world.connect(&mut rng, || {
-            connects += 1;
-            let will = Some((topic.clone(), will(connects).into_bytes(), qos, false, Vec::new()));
+            last_will = publish(&mut wills);
+            let will = Some((topic.clone(), last_will.payload(Mark::BYTES), qos, false, Vec::new()));
             ConnectOptions { will, ..options.clone() }
         });
         open = open.filter(|_| !options.clean);
-        for n in 0..rng.below(6) + u64::from(open.is_some()) {
-            let text = format!("message {connects}.{n} of {id}");
-            let exchange = open.get_or_insert(Exchange { text, qos, was_sent: false, has_pubrec: false });
+        for _ in 0..rng.below(6) + u64::from(open.is_some()) {
+            let begin = || Exchange { mark: publish(&mut messages), qos, was_sent: false, has_pubrec: false };
+            let exchange = open.get_or_insert_with(begin);
             if exchange.complete(&mut client, &topic, world).is_none() {
                 break;
             }
             open = None;
             pause(&mut rng, 0..200);
         }
-        world.tally().owe(&will(connects), qos);
-        world.tally().wills += 1;
+        world.tally().owe_will(last_will);
         _taken_over = (rng.below(4) == 0).then_some(client);
         if rng.below(2) == 0 {
             pause(&mut rng, 0..200);
@@ -194,7 +204,8 @@ impl Receiver {
             Packet::Publish(Publish { qos, packet_id: Some(id), payload, .. }) => {
                 let is_once = qos == QoS::ExactlyOnce;
                 if !is_once || self.unreleased.insert(id) {
-                    world.tally().arrived(String::from_utf8_lossy(payload).into_owned(), qos, self.audience);
+                    let mark = Mark::parse(payload).expect("payloads arrive whole");
+                    world.tally().record(Event::received(self.audience as u32, mark));
                 }
                 client.ack(if is_once { AckKind::PubRec } else { AckKind::PubAck }, id);
             }

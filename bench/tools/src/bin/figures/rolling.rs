@@ -10,6 +10,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId};
 use bifro_tests::client::{AckKind, ConnectOptions};
 use bifro_tests::cluster::{LONG_QUEUES, cluster_with, wait_for};
+use bifro_tests::history::{Checker, Counts, Event, Guarantee, Mark, Order, Promise};
 use bifro_tests::load::{Incoming, Sender, Swarm};
 use bifro_tests::process::{DEFAULT_RANGES, binaries};
 use bifro_tests::release::{released, three};
@@ -80,13 +81,12 @@ struct Publisher {
     topic: String,
     qos: QoS,
     interval: Duration,
-    in_flight: VecDeque<(PacketId, u32)>,
+    in_flight: VecDeque<(PacketId, Mark)>,
     /// The messages in flight that have received PUBREC.
     released: HashSet<PacketId>,
-    /// When the next message is due, and its number.
+    /// When the next message is due, and its mark. The stream has the number of the publisher.
     due: Instant,
-    next: u32,
-    acknowledged: Vec<u32>,
+    next: Mark,
     begun: Instant,
     last_answer: Instant,
     /// The connection was lost since the last acknowledgement.
@@ -107,8 +107,7 @@ impl Publisher {
             in_flight: VecDeque::new(),
             released: HashSet::new(),
             due: now,
-            next: 0,
-            acknowledged: Vec::new(),
+            next: Mark { stream: n as u32, seq: 0 },
             begun: now,
             last_answer: now,
             was_away: false,
@@ -117,7 +116,7 @@ impl Publisher {
         }
     }
 
-    fn fill(&mut self, sender: &mut Sender) {
+    fn fill(&mut self, sender: &mut Sender, checker: &mut Checker) {
         let now = Instant::now();
         while self.due <= now && self.in_flight.len() < WINDOW {
             let id = loop {
@@ -127,26 +126,25 @@ impl Publisher {
                 }
             };
             self.in_flight.push_back((id, self.next));
+            checker.record(Event::Published { mark: self.next });
             self.send(sender, id, self.next, false);
             self.due += self.interval;
-            self.next += 1;
+            self.next = self.next.next();
         }
     }
 
-    fn send(&self, sender: &mut Sender, id: PacketId, number: u32, dup: bool) {
+    fn send(&self, sender: &mut Sender, id: PacketId, mark: Mark, dup: bool) {
         if self.released.contains(&id) {
             return sender.ack(AckKind::PubRel, id);
         }
-        let mut payload = [0; PAYLOAD_BYTES];
-        payload[..4].copy_from_slice(&number.to_be_bytes());
-        sender.publish(&self.topic, &payload, self.qos, Some(id), dup);
+        sender.publish(&self.topic, &mark.payload(PAYLOAD_BYTES), self.qos, Some(id), dup);
     }
 
-    fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>) {
+    fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>, checker: &mut Checker) {
         match packet {
             Packet::ConnAck(ack) if !ack.reason.is_error() => {
                 self.session.is_connected = true;
-                self.in_flight.iter().for_each(|&(id, number)| self.send(sender, id, number, true));
+                self.in_flight.iter().for_each(|&(id, mark)| self.send(sender, id, mark, true));
             }
             Packet::PubRec(ack) => {
                 self.released.insert(ack.packet_id);
@@ -155,7 +153,8 @@ impl Publisher {
             Packet::PubAck(ack) | Packet::PubComp(ack) => {
                 self.released.remove(&ack.packet_id);
                 let Some(at) = self.in_flight.iter().position(|(id, _)| *id == ack.packet_id) else { return };
-                self.acknowledged.extend(self.in_flight.remove(at).map(|(_, number)| number));
+                let (_, mark) = self.in_flight.remove(at).expect("it was just found");
+                checker.record(Event::Acknowledged { mark });
                 let since = self.last_answer.elapsed();
                 let longest = if self.was_away { &mut self.stall_away } else { &mut self.stall };
                 *longest = since.max(*longest);
@@ -174,8 +173,8 @@ struct Subscriber {
     session: Session,
     filter: String,
     is_subscribed: bool,
-    /// How often each sequence number was received.
-    heard: Vec<u32>,
+    /// It has the number of its publisher.
+    audience: u32,
     unreleased: HashSet<PacketId>,
     /// When the last message came, and the longest time between two.
     silence: (Instant, Duration),
@@ -188,13 +187,13 @@ impl Subscriber {
             session,
             filter: format!("rolling/{n}"),
             is_subscribed: false,
-            heard: Vec::new(),
+            audience: n as u32,
             unreleased: HashSet::new(),
             silence: (Instant::now(), Duration::ZERO),
         }
     }
 
-    fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>) {
+    fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>, checker: &mut Checker) {
         match packet {
             Packet::ConnAck(ack) if !ack.reason.is_error() => {
                 self.session.is_connected = true;
@@ -215,23 +214,10 @@ impl Subscriber {
                     return;
                 }
                 self.silence = (Instant::now(), self.silence.1.max(self.silence.0.elapsed()));
-                let number = publish.payload.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes) as usize);
-                if self.heard.len() <= number {
-                    self.heard.resize(number + 1, 0);
-                }
-                self.heard[number] += 1;
-                assert!(!is_once || self.heard[number] == 1, "{} {number} came twice", self.filter);
+                checker.record(Event::received(self.audience, Mark::parse(publish.payload).expect("it is whole")));
             }
             _ => {}
         }
-    }
-
-    fn lost(&self, acknowledged: &[u32]) -> usize {
-        acknowledged.iter().filter(|&&number| self.heard.get(number as usize).is_none_or(|times| *times == 0)).count()
-    }
-
-    fn repeated(&self) -> u64 {
-        self.heard.iter().map(|times| u64::from(times.saturating_sub(1))).sum()
     }
 }
 
@@ -247,19 +233,23 @@ struct Load {
     roles: HashMap<usize, Role>,
     publishers: Vec<Publisher>,
     subscribers: Vec<Subscriber>,
+    checker: Checker,
 }
 
 impl Load {
     fn new(any: SocketAddr, traffic: Traffic) -> Self {
-        let publishers = (0..PUBLISHERS).map(|n| Publisher::new(n, traffic)).collect();
+        let publishers = Vec::from_iter((0..PUBLISHERS).map(|n| Publisher::new(n, traffic)));
+        let promise =
+            |(n, of): (u32, &Publisher)| Promise::new(n, n, Guarantee::through_failures(of.qos), Order::Rising);
+        let checker = Checker::new((0..).zip(&publishers).map(promise));
         let subscribers = (0..PUBLISHERS).map(Subscriber::new).collect();
-        Self { swarm: Swarm::new(any), roles: HashMap::new(), publishers, subscribers }
+        Self { swarm: Swarm::new(any), roles: HashMap::new(), publishers, subscribers, checker }
     }
 
     /// Reconnects clients, sends the messages that are due if `are_publishing`, and handles incoming packets.
     fn turn(&mut self, addresses: &Addresses, are_publishing: bool) {
         let addresses = *addresses.lock().expect("nobody panics with it");
-        let Self { swarm, roles, publishers, subscribers } = self;
+        let Self { swarm, roles, publishers, subscribers, checker } = self;
         for (n, subscriber) in subscribers.iter_mut().enumerate() {
             let key = subscriber.session.attempt(swarm, &addresses);
             roles.extend(key.map(|key| (key, Role::Subscriber(n))));
@@ -273,12 +263,12 @@ impl Load {
                 && are_publishing
                 && let Some(sender) = publisher.session.key.and_then(|key| swarm.sender(key))
             {
-                publisher.fill(sender);
+                publisher.fill(sender, checker);
             }
         }
         swarm.turn(Duration::from_millis(1), |key, sender, incoming| match (roles.get(&key), incoming) {
-            (Some(Role::Publisher(n)), Incoming::Packet(packet)) => publishers[*n].handle(sender, &packet),
-            (Some(Role::Subscriber(n)), Incoming::Packet(packet)) => subscribers[*n].handle(sender, &packet),
+            (Some(Role::Publisher(n)), Incoming::Packet(packet)) => publishers[*n].handle(sender, &packet, checker),
+            (Some(Role::Subscriber(n)), Incoming::Packet(packet)) => subscribers[*n].handle(sender, &packet, checker),
             (Some(Role::Publisher(n)), Incoming::Closed) => {
                 publishers[*n].was_away = true;
                 publishers[*n].session.closed();
@@ -297,7 +287,7 @@ impl Load {
     }
 
     fn lost(&self) -> usize {
-        self.publishers.iter().zip(&self.subscribers).map(|(sent, heard)| heard.lost(&sent.acknowledged)).sum()
+        self.checker.missing().count()
     }
 
     fn in_flight(&self) -> usize {
@@ -374,12 +364,12 @@ fn roll(mut nodes: Vec<Broker>, programs: &[&Path], traffic: Traffic) -> Vec<Row
     while (load.in_flight() > 0 || load.lost() > 0) && Instant::now() < deadline {
         (0..200).for_each(|_| load.turn(&addresses, false));
     }
+    assert_eq!(load.checker.found().first(), None, "only a loss is a figure");
     rows(&load, lasted, &down)
 }
 
 fn rows(load: &Load, lasted: Duration, down: &[Duration]) -> Vec<Row> {
-    let acknowledged: usize = load.publishers.iter().map(|publisher| publisher.acknowledged.len()).sum();
-    let repeated: u64 = load.subscribers.iter().map(Subscriber::repeated).sum();
+    let Counts { acknowledged, repeated, .. } = load.checker.counts();
     let sessions = || {
         let publishers = load.publishers.iter().map(|publisher| &publisher.session);
         publishers.chain(load.subscribers.iter().map(|subscriber| &subscriber.session))

@@ -1,17 +1,19 @@
 //! Publishers and subscribers on one thread. They connect to any running node, reconnect after a failure, and resend
 //! unacknowledged messages.
 
-use crate::model::{Heard, Stream};
+use crate::model::Stream;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_mqtt::codec::AckKind;
 use bifro_mqtt::packet::{Packet, PacketId};
 use bifro_tests::client::ConnectOptions;
+use bifro_tests::history::{Checker, Counts, Event, Guarantee, Order, Promise, Violation};
 use bifro_tests::load::{Incoming, Sender, Swarm};
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -196,11 +198,12 @@ impl Publisher {
         }
     }
 
-    fn fill(&mut self, sender: &mut Sender, present: &[Subscriber]) {
-        let is_near =
-            |(stream, next): (Stream, u32)| present.iter().all(|one| next < one.heard[&stream].next + LEAD_MAX);
+    fn fill(&mut self, sender: &mut Sender, checker: &mut Checker) {
+        let is_near = |(stream, next): (Stream, u32), checker: &Checker| {
+            (0..PRESENT).all(|subscriber| next < checker.next(subscriber, stream.number()) + LEAD_MAX)
+        };
         while self.in_flight.len() < WINDOW
-            && (!self.interval.is_zero() || is_near(self.streams[0]))
+            && (!self.interval.is_zero() || is_near(self.streams[0], checker))
             && self.due <= Instant::now()
         {
             self.due = if self.interval.is_zero() { self.due } else { Instant::now() + self.interval };
@@ -214,6 +217,7 @@ impl Publisher {
             let (stream, next) = &mut self.streams[0];
             let flight = Flight { id, stream: *stream, seq: *next, bytes: 0, released: false };
             *next += 1;
+            checker.record(Event::Published { mark: flight.stream.mark(flight.seq) });
             self.in_flight.push_back(flight);
             let bytes = send(sender, flight, false);
             if let Some(flight) = self.in_flight.back_mut() {
@@ -223,7 +227,7 @@ impl Publisher {
     }
 
     /// Handles a packet and returns the number of bytes that it acknowledges.
-    fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>) -> Result<u64, String> {
+    fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>, checker: &mut Checker) -> Result<u64, String> {
         match packet {
             Packet::ConnAck(ack) => {
                 if self.session.greeted(ack.reason.0 != 0, ack.session_present)? {
@@ -249,6 +253,7 @@ impl Publisher {
                 let at = self.in_flight.iter().position(|flight| flight.id == ack.packet_id);
                 let flight = at.and_then(|at| self.in_flight.remove(at));
                 let flight = flight.ok_or_else(|| format!("{}: stray {packet:?}", self.session.options.client_id))?;
+                checker.record(Event::Acknowledged { mark: flight.stream.mark(flight.seq) });
                 Ok(if flight.released { 0 } else { flight.bytes })
             }
             Packet::PingResp => Ok(0),
@@ -266,8 +271,10 @@ fn send(sender: &mut Sender, flight: Flight, dup: bool) -> u64 {
 #[derive(Debug)]
 struct Subscriber {
     session: Session,
-    filters: Vec<String>,
-    heard: BTreeMap<Stream, Heard>,
+    /// It is also its audience.
+    number: u32,
+    /// The publishers to which it subscribes.
+    publishers: Range<u32>,
     unreleased: HashSet<PacketId>,
     /// For an intermittent subscriber, when it next connects or disconnects.
     passing: Option<Instant>,
@@ -283,11 +290,10 @@ impl Subscriber {
             PRESENT..DEVICE => (2..PUBLISHERS, true),
             DEVICE.. => (COMMANDER..COMMANDER + 1, false),
         };
-        let streams = publishers.clone().flat_map(streams_of).map(|stream| (stream, Heard::default()));
         Self {
             session: Session::new(format!("subscriber-{number}")),
-            filters: publishers.map(|publisher| format!("soak/{publisher}/+")).collect(),
-            heard: streams.collect(),
+            number,
+            publishers,
             unreleased: HashSet::new(),
             passing: is_passing.then(Instant::now),
             greeted_at: (number == DEVICE).then(Instant::now),
@@ -295,30 +301,36 @@ impl Subscriber {
         }
     }
 
+    fn promises(&self) -> impl Iterator<Item = Promise> {
+        self.publishers.clone().flat_map(streams_of).map(|stream| {
+            Promise::new(self.number, stream.number(), Guarantee::through_failures(stream.qos), Order::Gapless)
+        })
+    }
+
     fn is_device_connected_for(&self, time: Duration) -> bool {
         self.session.is_connected && self.greeted_at.is_some_and(|at| at.elapsed() > time)
     }
 
-    fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>) -> Result<(), String> {
+    fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>, checker: &mut Checker) -> Result<(), String> {
         match packet {
             Packet::ConnAck(ack) => {
                 self.greeted_at = self.greeted_at.map(|_| Instant::now());
                 if self.session.greeted(ack.reason.0 != 0, ack.session_present)? && !self.is_subscribed {
-                    sender.subscribe(self.filters.iter().map(|filter| (&**filter, QoS::ExactlyOnce)));
+                    let filters =
+                        Vec::from_iter(self.publishers.clone().map(|publisher| format!("soak/{publisher}/+")));
+                    sender.subscribe(filters.iter().map(|filter| (&**filter, QoS::ExactlyOnce)));
                 }
             }
             Packet::SubAck(_) => self.is_subscribed = true,
             Packet::Publish(_) if self.is_device_connected_for(HANGS_AFTER.0) => {}
             Packet::Publish(publish) => {
                 let name = &self.session.options.client_id;
-                let (stream, seq) =
-                    Stream::parse(publish.payload).ok_or_else(|| format!("{name}: not as sent: {publish:?}"))?;
-                let (Some(id), Some(heard)) = (publish.packet_id, self.heard.get_mut(&stream)) else {
-                    return Err(format!("{name}: not subscribed to {publish:?}"));
+                let (Some(mark), Some(id)) = (Stream::parse(publish.payload), publish.packet_id) else {
+                    return Err(format!("{name}: not as sent: {publish:?}"));
                 };
                 let is_new = publish.qos != QoS::ExactlyOnce || self.unreleased.insert(id);
                 if is_new {
-                    heard.hear(stream, seq).map_err(|fault| format!("{name}: {fault}"))?;
+                    checker.record(Event::received(self.number, mark));
                 }
                 let kind = if publish.qos == QoS::ExactlyOnce { AckKind::PubRec } else { AckKind::PubAck };
                 sender.ack(kind, id);
@@ -337,15 +349,13 @@ impl Subscriber {
 /// The results of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
-    messages: u64,
+    counts: Counts,
     bytes: u64,
-    received: u64,
-    repeated: u64,
 }
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { messages, bytes, received, repeated } = self;
+        let Self { counts: Counts { acknowledged: messages, received, repeated }, bytes } = self;
         let gigabytes = *bytes as f64 / 1e9;
         write!(
             f,
@@ -360,6 +370,7 @@ struct Crowd {
     swarm: Swarm,
     publishers: Vec<Publisher>,
     subscribers: Vec<Subscriber>,
+    checker: Checker,
     /// The client index of each connection. Publishers are numbered first.
     owners: HashMap<usize, usize>,
     rng: Prng,
@@ -372,11 +383,13 @@ struct Crowd {
 /// # Errors
 /// If the broker violates a guarantee.
 pub(crate) fn run(fleet: &Fleet, seed: u64) -> Result<Totals, String> {
+    let subscribers = Vec::from_iter((0..=DEVICE).map(Subscriber::new));
     let mut crowd = Crowd {
         // Each connection names its broker.
         swarm: Swarm::new(SocketAddr::from(([127, 0, 0, 1], 0))),
         publishers: (0..=COMMANDER).map(Publisher::new).collect(),
-        subscribers: (0..=DEVICE).map(Subscriber::new).collect(),
+        checker: Checker::new(subscribers.iter().flat_map(Subscriber::promises)),
+        subscribers,
         owners: HashMap::new(),
         rng: Prng::new(seed),
         acknowledged: Instant::now(),
@@ -384,7 +397,7 @@ pub(crate) fn run(fleet: &Fleet, seed: u64) -> Result<Totals, String> {
     let result = crowd.live(fleet);
     fleet.has_failed.store(result.is_err(), Ordering::Release);
     fleet.is_done.store(true, Ordering::Release);
-    result.map(|()| crowd.totals(fleet))
+    result.map(|()| Totals { counts: crowd.checker.counts(), bytes: fleet.bytes() })
 }
 
 impl Crowd {
@@ -396,6 +409,9 @@ impl Crowd {
             }
             let is_over = fleet.is_over.load(Ordering::Acquire);
             self.turn(fleet, is_over)?;
+            if let Some(violation) = self.checker.found().first() {
+                return Err(describe(violation));
+            }
             if is_over {
                 let since = *over_since.get_or_insert_with(Instant::now);
                 match self.missing() {
@@ -409,14 +425,14 @@ impl Crowd {
 
     fn turn(&mut self, fleet: &Fleet, is_over: bool) -> Result<(), String> {
         let up = fleet.up();
-        let Self { swarm, publishers, subscribers, owners, rng, acknowledged } = self;
+        let Self { swarm, publishers, subscribers, checker, owners, rng, acknowledged } = self;
         // Publishing starts once all subscribers have subscribed.
         let may_publish = !is_over && subscribers.iter().all(|subscriber| subscriber.is_subscribed);
         for (number, publisher) in publishers.iter_mut().enumerate() {
             owners.extend(publisher.session.tend(swarm, &up, rng).map(|key| (key, number)));
             let key = publisher.session.key.filter(|_| may_publish && publisher.session.is_connected);
             if let Some(sender) = key.and_then(|key| swarm.sender(key)) {
-                publisher.fill(sender, &subscribers[..PRESENT as usize]);
+                publisher.fill(sender, checker);
             }
         }
         for (number, subscriber) in subscribers.iter_mut().enumerate() {
@@ -456,8 +472,8 @@ impl Crowd {
                 return session.closed();
             };
             let result = match owner.checked_sub(count) {
-                None => publishers[owner].handle(sender, &packet),
-                Some(number) => subscribers[number].handle(sender, &packet).map(|()| 0),
+                None => publishers[owner].handle(sender, &packet, checker),
+                Some(number) => subscribers[number].handle(sender, &packet, checker).map(|()| 0),
             };
             match result {
                 Ok(0) => {}
@@ -481,27 +497,12 @@ impl Crowd {
         if let Some(publisher) = self.publishers.iter().find(|publisher| !publisher.in_flight.is_empty()) {
             return Some(format!("{} waits for {:?}", publisher.session.options.client_id, publisher.in_flight[0]));
         }
-        let sent: BTreeMap<Stream, u32> = self.publishers.iter().flat_map(|it| it.streams.iter().copied()).collect();
-        self.subscribers.iter().find_map(|subscriber| {
-            let (stream, heard) = subscriber.heard.iter().find(|(stream, heard)| heard.next != sent[stream])?;
-            let (name, topic, next, sent) =
-                (&subscriber.session.options.client_id, stream.topic(), heard.next, sent[stream]);
-            Some(format!("{name}: {topic} {next} of {sent} has not come, nor what is behind it"))
-        })
+        self.checker.missing().next().map(|(audience, mark)| describe(&Violation::Lost { audience, mark }))
     }
+}
 
-    fn totals(&self, fleet: &Fleet) -> Totals {
-        let heard = || self.subscribers.iter().flat_map(|subscriber| subscriber.heard.values());
-        Totals {
-            messages: self
-                .publishers
-                .iter()
-                .flat_map(|publisher| &publisher.streams)
-                .map(|(_, next)| u64::from(*next))
-                .sum(),
-            bytes: fleet.bytes(),
-            received: heard().map(|heard| u64::from(heard.next)).sum(),
-            repeated: heard().map(|heard| heard.repeated).sum(),
-        }
-    }
+fn describe(violation: &Violation) -> String {
+    let (audience, mark) = violation.concerns().expect("the soak records no connections");
+    let stream = Stream::of(mark.stream).expect("only streams have marks");
+    format!("subscriber-{audience}, {}: {violation:?}", stream.topic())
 }

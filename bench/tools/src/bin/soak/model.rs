@@ -1,11 +1,8 @@
-//! The model of sent and received messages. It needs only one position per stream, since messages from one publisher to
-//! one topic arrive in order [MQTT-4.6.0-6].
+//! The streams of the soak: their topics, and payloads that show any damage.
 
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
-
-/// Length of the header that identifies a message.
-const MARK_BYTES: usize = 8;
+use bifro_tests::history::Mark;
 
 /// The messages that one publisher sends to one topic, numbered from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,11 +16,15 @@ impl Stream {
         format!("soak/{}/{}", self.publisher, self.qos as u8)
     }
 
-    const fn number(self) -> u32 {
+    pub(crate) const fn number(self) -> u32 {
         self.publisher << 2 | self.qos as u32
     }
 
-    fn of(number: u32) -> Option<Self> {
+    pub(crate) const fn mark(self, seq: u32) -> Mark {
+        Mark { stream: self.number(), seq }
+    }
+
+    pub(crate) fn of(number: u32) -> Option<Self> {
         let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].get((number & 3) as usize).copied()?;
         Some(Self { publisher: number >> 2, qos })
     }
@@ -50,34 +51,10 @@ impl Stream {
         payload
     }
 
-    /// The stream and sequence number of a payload. `None` if it is corrupt.
-    pub(crate) fn parse(payload: &[u8]) -> Option<(Self, u32)> {
+    /// The mark of a payload. `None` if it is corrupt.
+    pub(crate) fn parse(payload: &[u8]) -> Option<Mark> {
         let number = |at: usize| Some(u32::from_be_bytes(payload.get(at..at + 4)?.try_into().ok()?));
-        let (stream, seq) = (Self::of(number(0)?)?, number(MARK_BYTES / 2)?);
-        (stream.payload(seq) == payload).then_some((stream, seq))
-    }
-}
-
-/// One subscriber's position in one stream.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Heard {
-    /// The next expected sequence number.
-    pub(crate) next: u32,
-    /// Duplicates of QoS 1 messages, which are allowed.
-    pub(crate) repeated: u64,
-}
-
-impl Heard {
-    /// Checks a received message. The caller filters out QoS 2 retransmissions.
-    pub(crate) fn hear(&mut self, stream: Stream, seq: u32) -> Result<(), String> {
-        match seq {
-            _ if seq == self.next => self.next += 1,
-            _ if seq > self.next => {
-                return Err(format!("{} {}: lost, {seq} came instead", stream.topic(), self.next));
-            }
-            _ if stream.qos == QoS::ExactlyOnce => return Err(format!("{} {seq}: came twice", stream.topic())),
-            _ => self.repeated += 1,
-        }
-        Ok(())
+        let (stream, seq) = (Self::of(number(0)?)?, number(Mark::BYTES / 2)?);
+        (stream.payload(seq) == payload).then_some(stream.mark(seq))
     }
 }
