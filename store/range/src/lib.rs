@@ -18,6 +18,7 @@ extern crate alloc;
 #[cfg(any(test, feature = "mutations"))]
 extern crate std;
 
+#[path = "../../../core/src/changes.rs"]
 pub mod changes;
 mod deadlines;
 pub mod dict;
@@ -32,6 +33,7 @@ pub mod record;
 mod recorded;
 pub mod retain;
 mod slots;
+#[path = "../../../core/src/span.rs"]
 pub mod span;
 
 pub use key::{ReplyTo, TenantKey, TenantKeyRef, named_client};
