@@ -4,15 +4,14 @@
 //! An operation is its kind, the key with a two-byte length, and for puts the value with a four-byte length. Lengths
 //! are little-endian.
 //!
-//! A record that names a [blob](bifro_core::blob) has a second record, its *reference*. So a host finds the blobs of an
+//! A record that names a [blob](crate::blob) has a second record, its *reference*. So a host finds the blobs of an
 //! entry, a snapshot or a whole range without knowing the machine's records.
 
-use crate::record::RecordError;
+use crate::blob::{Blob, BlobId};
 use crate::span::Span;
+use crate::time::Instant;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::blob::{Blob, BlobId};
-use bifro_core::time::Instant;
 
 /// Kinds of operations.
 const PUT: u8 = 1;
@@ -20,7 +19,10 @@ const PUT_FRESH: u8 = 2;
 const DELETE: u8 = 3;
 
 /// The first byte of a reference's key. The key of its record follows. No machine has other keys that begin so.
-pub(crate) const REFERENCE: u8 = 0;
+pub const REFERENCE: u8 = 0;
+
+/// The key of a retain range's horizon, which a repair deletes. Release 0.5 reads nothing from there on.
+pub const HORIZON_KEY: &[u8] = &[3];
 
 /// The keys of all references.
 pub fn reference_keys() -> Span {
@@ -32,6 +34,41 @@ pub fn reference_keys() -> Span {
 pub fn referenced_blob(key: &[u8], value: &[u8]) -> Option<BlobId> {
     (key.first() == Some(&REFERENCE)).then(|| BlobId::decode(value))?
 }
+
+/// Why a change or a record cannot be decoded. The input read so far has changed nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RecordError {
+    /// The input is longer than any record may be.
+    TooLong,
+    /// The input ends too early.
+    Truncated,
+    /// The input has trailing bytes.
+    Trailing,
+    /// The format version is unknown.
+    Format(u8),
+    /// A string is not UTF-8.
+    Utf8,
+    /// The named field has an invalid value.
+    Value(&'static str),
+    /// Another record says that this must be stored, but it is not.
+    Missing(&'static str),
+}
+
+impl core::fmt::Display for RecordError {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::TooLong => f.write_str("longer than any record may be"),
+            Self::Truncated => f.write_str("ends too early"),
+            Self::Trailing => f.write_str("goes on after its end"),
+            Self::Format(format) => write!(f, "in format {format}, which this version does not read"),
+            Self::Utf8 => f.write_str("a string is not UTF-8"),
+            Self::Value(field) => write!(f, "no such {field}"),
+            Self::Missing(what) => write!(f, "{what} is missing"),
+        }
+    }
+}
+
+impl core::error::Error for RecordError {}
 
 /// A buffer of encoded changes.
 #[derive(Debug, Default)]
@@ -74,16 +111,19 @@ impl Changes {
     }
 
     /// Whether there are changes that must be written now. The postponed ones are written with them.
+    #[inline]
     pub fn is_due(&self) -> bool {
         self.bytes.len() > self.postponed.map_or(0, |(bytes, _)| bytes)
     }
 
     /// When the owner must call [`Self::hasten_if_due`].
+    #[inline]
     pub fn postponed_until(&self) -> Option<Instant> {
         self.postponed.map(|(_, until)| until)
     }
 
     /// Lets all changes so far wait for the next one. No effect waits for them meanwhile. An earlier deadline stays.
+    #[inline]
     pub fn postpone(&mut self, until: Instant) {
         self.postponed = Some((self.bytes.len(), self.postponed_until().unwrap_or(until)));
     }
@@ -94,6 +134,7 @@ impl Changes {
     }
 
     /// The same, if they have waited until their deadline.
+    #[inline]
     pub fn hasten_if_due(&mut self, now: Instant) {
         self.postponed.take_if(|(_, until)| *until <= now);
     }
@@ -104,6 +145,7 @@ impl Changes {
     }
 
     /// Makes room for about `bytes` more, so that a large record does not grow the buffer step by step.
+    #[inline]
     pub fn reserve(&mut self, bytes: usize) {
         self.bytes.reserve(bytes);
     }
@@ -125,16 +167,18 @@ impl Changes {
     ///
     /// # Panics
     /// As [`Self::put`].
+    #[inline]
     pub fn delete(&mut self, key: &[u8]) {
         self.begin(DELETE, key);
     }
 
     /// Notes that the record with this key names a blob.
-    pub(crate) fn put_reference(&mut self, key: &[u8], fresh: bool, blob: BlobId) {
+    pub fn put_reference(&mut self, key: &[u8], fresh: bool, blob: BlobId) {
         self.put(&[&[REFERENCE], key].concat(), fresh, |out| out.extend(blob.encode()));
     }
 
-    pub(crate) fn delete_reference(&mut self, key: &[u8]) {
+    /// Notes that the record with this key no longer names a blob.
+    pub fn delete_reference(&mut self, key: &[u8]) {
         self.delete(&[&[REFERENCE], key].concat());
     }
 
@@ -163,6 +207,7 @@ impl Changes {
         })
     }
 
+    #[inline]
     fn begin(&mut self, kind: u8, key: &[u8]) {
         let len = u16::try_from(key.len()).expect("keys are shorter than 64 KiB");
         self.bytes.push(kind);
@@ -171,6 +216,7 @@ impl Changes {
     }
 
     /// Takes the encoded changes and leaves the buffer empty.
+    #[inline]
     pub fn take(&mut self) -> Vec<u8> {
         core::mem::replace(self, Self { batch: self.batch.wrapping_add(1), ..Self::new() }).bytes
     }

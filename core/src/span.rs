@@ -45,3 +45,12 @@ impl Priority {
     /// The most urgent first.
     pub const ALL: [Self; 3] = [Self::Urgent, Self::Bulk, Self::Background];
 }
+
+/// What a load needs to know of the range's leaders.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadTerms {
+    /// No leader of a later term has changed the records.
+    pub changed_in: u64,
+    /// The term of the leader that loads them.
+    pub leads_in: u64,
+}

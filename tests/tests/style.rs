@@ -40,7 +40,7 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("cluster", "core genesis health swim transport"),
     ("store/raft", "core"),
     ("store/range", "core mqtt"),
-    ("store", "core genesis raft range"),
+    ("store", "core genesis raft"),
     ("store/services", "core genesis mqtt raft range store"),
     (
         "cmd",
@@ -57,7 +57,7 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("cmd/access", "api-types broker connect core mqtt transport"),
     ("bench", "core manuals mqtt"),
     ("bench/limit", "core mqtt transport"),
-    ("bench/tools", "core genesis mqtt raft range store tests transport"),
+    ("bench/tools", "core genesis mqtt raft store tests transport"),
     ("tests", "core mqtt"),
     ("tests/sim", "broker core genesis health mqtt raft services store swim transport"),
     ("tests/torture", "core raft range services store"),

@@ -18,8 +18,6 @@ extern crate alloc;
 #[cfg(any(test, feature = "mutations"))]
 extern crate std;
 
-#[path = "../../../core/src/changes.rs"]
-pub mod changes;
 mod deadlines;
 pub mod dict;
 pub mod dist;
@@ -33,7 +31,6 @@ pub mod record;
 mod recorded;
 pub mod retain;
 mod slots;
-#[path = "../../../core/src/span.rs"]
-pub mod span;
 
+pub use bifro_core::{changes, span};
 pub use key::{ReplyTo, TenantKey, TenantKeyRef, named_client};

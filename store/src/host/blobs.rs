@@ -10,11 +10,11 @@
 
 use super::{Gate, Host};
 use bifro_core::blob::{Blob, BlobId};
+use bifro_core::changes::{Changes, referenced_blob};
 use bifro_core::ids::{NodeId, RangeId};
+use bifro_core::span::Pair;
 use bifro_core::time::Instant;
 use bifro_raft::{Body, Entry, EntryKind, Index, Message};
-use bifro_range::changes::{Changes, referenced_blob};
-use bifro_range::span::Pair;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

@@ -4,9 +4,9 @@ use crate::data_dir::DataDirError;
 use crate::fatal::SALVAGE_ADVICE;
 use crate::kv::KvError;
 use crate::wal::{OpenError, WalError};
+use bifro_core::changes::RecordError;
 use bifro_core::ids::RangeId;
 use bifro_raft::RestoreError;
-use bifro_range::record::RecordError;
 use std::io;
 use std::path::PathBuf;
 

@@ -8,8 +8,7 @@ use super::shard::Host;
 use super::standby::{Standby, StandbyKeys};
 use crate::kv::{KvError, Outcome, Page, Priority, Scan};
 use bifro_core::ids::RangeId;
-use bifro_range::inbox::LoadTerms;
-use bifro_range::span::Span;
+use bifro_core::span::{LoadTerms, Span};
 use std::collections::VecDeque;
 
 /// The maximum number of pairs and bytes in a page.

@@ -7,8 +7,8 @@ use super::Host;
 use crate::blobs::Marks;
 use crate::kv::{KvError, Page, Priority, Scan};
 use bifro_core::blob::BlobId;
+use bifro_core::changes::{reference_keys, referenced_blob};
 use bifro_core::ids::RangeId;
-use bifro_range::changes::{reference_keys, referenced_blob};
 use std::collections::BTreeSet;
 
 /// Pairs and bytes of one read.

@@ -8,10 +8,9 @@ use super::load::Load;
 use super::offers::Offers;
 use super::standby::Standby;
 use crate::kv::KvSpace;
+use bifro_core::changes::{Change, Changes, RecordError};
 use bifro_core::time::Instant;
 use bifro_raft::{HardState, Index, LogId, Membership, SnapshotMeta, Term, WriteId};
-use bifro_range::changes::{Change, Changes};
-use bifro_range::record::RecordError;
 use bytes::Bytes;
 use std::collections::VecDeque;
 

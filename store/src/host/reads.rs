@@ -3,7 +3,7 @@
 use super::shard::Host;
 use crate::kv::{KvError, Page, Pair, Priority, Scan};
 use bifro_core::ids::RangeId;
-use bifro_range::span::Span;
+use bifro_core::span::Span;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 

@@ -18,9 +18,9 @@ use super::*;
 use crate::fatal::Wake;
 use crate::wal::{Durability, GroupId, Space};
 use bifro_core::ids::RangeId;
+use bifro_core::span::Span;
 use bifro_core::time::Instant;
 use bifro_raft::Membership;
-use bifro_range::span::Span;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl Rig {
     }
 
     fn record(&mut self, range: RangeId, key: &[u8], value: Option<&[u8]>) -> Gate {
-        let mut changes = bifro_range::changes::Changes::new();
+        let mut changes = bifro_core::changes::Changes::new();
         match value {
             Some(value) => changes.put(key, false, |out| out.extend_from_slice(value)),
             None => changes.delete(key),

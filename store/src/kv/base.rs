@@ -4,8 +4,8 @@
 //! loses no commit that has returned. `tests/conformance.rs` tests this contract.
 
 use super::error::KvError;
-pub use bifro_range::span::Pair;
-use bifro_range::span::Span;
+pub use bifro_core::span::Pair;
+use bifro_core::span::Span;
 use std::fmt;
 
 /// A key-value space: the data of one range replica.

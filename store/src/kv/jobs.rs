@@ -11,7 +11,7 @@ use super::transfer::{InstallStep, KvSnapshot, Transfer, install_piece, read_pie
 use super::write_buffer::WriteBuffer;
 use crate::fatal::{Fatal, Wake, panic_message};
 use crate::parker::Parker;
-use bifro_range::span::Priority;
+use bifro_core::span::Priority;
 use crossbeam_queue::SegQueue;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

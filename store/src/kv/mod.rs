@@ -43,7 +43,7 @@ mod unflushed;
 mod write_buffer;
 
 pub use base::{Change, Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
-pub use bifro_range::span::Priority;
+pub use bifro_core::span::Priority;
 pub use config::{FjallConfig, files_cached};
 pub use error::KvError;
 pub use fjall_base::FjallBase;

@@ -21,7 +21,7 @@ use super::metrics::KvMetrics;
 use super::scans;
 use super::transfer::KvSnapshot;
 use super::write_buffer::WriteBuffer;
-use bifro_range::span::Priority;
+use bifro_core::span::Priority;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

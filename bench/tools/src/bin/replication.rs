@@ -5,12 +5,12 @@
 
 #![expect(clippy::print_stdout, reason = "`instructions` reads the result")]
 
+use bifro_core::changes::Changes;
 use bifro_core::ids::{ClusterId, NodeId, RangeId, RangeIdx, RangeKind};
 use bifro_core::time::Instant;
 use bifro_core::timing::FAILOVER;
 use bifro_genesis::ClusterGenesis;
 use bifro_raft::Membership;
-use bifro_range::changes::Changes;
 use bifro_store::fatal::Fatal;
 use bifro_store::host::{Disk, Frame, Host, Node, StoreConfig};
 use std::alloc::{GlobalAlloc, Layout, System};

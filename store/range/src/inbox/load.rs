@@ -23,7 +23,7 @@ use super::trailer;
 use super::transfer::read_lookups;
 use crate::dist::RouteFilter;
 use crate::record::{Reader, RecordError, read_client, read_message};
-use crate::span::Span;
+use crate::span::{LoadTerms, Span};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -37,15 +37,6 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use core::num::{NonZeroU16, NonZeroU32};
 use core::time::Duration;
-
-/// What a load needs to know of the range's leaders.
-#[derive(Clone, Copy, Debug)]
-pub struct LoadTerms {
-    /// No leader of a later term has changed the records.
-    pub changed_in: u64,
-    /// The term of the leader that loads them.
-    pub leads_in: u64,
-}
 
 /// The next step of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

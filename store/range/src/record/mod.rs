@@ -13,6 +13,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+pub use bifro_core::changes::RecordError;
 pub(crate) use carried::to_local_clock;
 pub use carried::{decode_client, decode_message, encode_client, encode_login, encode_message};
 pub use delayed::DelayEnvelope;
@@ -25,41 +26,6 @@ use bifro_core::time::{Calendar, Instant};
 
 /// Version of every encoding of this crate. A newer one is refused, not guessed at.
 pub const FORMAT: u8 = 1;
-
-/// A decoding error. The input read so far has changed nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum RecordError {
-    /// The input is longer than [`RECORD_BYTES_MAX`].
-    TooLong,
-    /// The input ends too early.
-    Truncated,
-    /// The input has trailing bytes.
-    Trailing,
-    /// The format version is unknown.
-    Format(u8),
-    /// A string is not UTF-8.
-    Utf8,
-    /// The named field has an invalid value.
-    Value(&'static str),
-    /// Another record says that this must be stored, but it is not.
-    Missing(&'static str),
-}
-
-impl core::fmt::Display for RecordError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::TooLong => f.write_str("longer than any record may be"),
-            Self::Truncated => f.write_str("ends too early"),
-            Self::Trailing => f.write_str("goes on after its end"),
-            Self::Format(format) => write!(f, "in format {format}, this version reads {FORMAT}"),
-            Self::Utf8 => f.write_str("a string is not UTF-8"),
-            Self::Value(field) => write!(f, "no such {field}"),
-            Self::Missing(what) => write!(f, "{what} is missing"),
-        }
-    }
-}
-
-impl core::error::Error for RecordError {}
 
 /// Appends one encoding to a buffer. Only the reader checks [`RECORD_BYTES_MAX`].
 #[derive(Debug)]

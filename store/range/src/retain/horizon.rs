@@ -15,11 +15,9 @@ use super::{Replica, RetainTable, Version};
 use crate::limits::{RETAINED_IN_STEP_MARGIN, RETAINED_IN_STEP_NODES_MAX};
 use crate::record::{Reader, RecordError, Writer};
 use alloc::collections::BTreeMap;
+use bifro_core::changes::HORIZON_KEY;
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::time::Instant;
-
-/// The key of the record. It follows the bodies, where release 0.5 reads nothing.
-pub const HORIZON_KEY: &[u8] = &[3];
 
 /// The horizon is rounded down to this, so that a flood of deletions seldom changes the record.
 const GRAIN_US: u64 = 1_000_000;

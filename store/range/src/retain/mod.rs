@@ -19,9 +19,9 @@ mod versions;
 #[cfg(test)]
 mod versions_tests;
 
+pub use bifro_core::changes::HORIZON_KEY;
 pub use digests::{BUCKETS, Bookmark, Digests, bucket_of};
 pub use find::{Find, FindLimits, Reached};
-pub use horizon::HORIZON_KEY;
 pub use records::loaded_keys;
 pub use versions::{Replica, Version};
 

@@ -12,9 +12,9 @@ use crate::wal::Durability;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ports::Lane;
 use bifro_core::rng::Prng;
+use bifro_core::span::Span;
 use bifro_core::time::Instant;
 use bifro_raft::{Config, Group, Membership};
-use bifro_range::span::Span;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -136,7 +136,7 @@ impl Cluster {
     /// Records a key on a seat that leads. What depends on it is held.
     pub(super) fn record(&mut self, at: usize, key: &[u8], value: &[u8]) {
         let seat = self.seats[at].as_mut().expect("it is up");
-        let mut changes = bifro_range::changes::Changes::new();
+        let mut changes = bifro_core::changes::Changes::new();
         changes.put(key, false, |out| out.extend_from_slice(value));
         seat.host.record(RANGE, changes.take());
         seat.held.push_back((seat.host.recorded(RANGE), key.to_vec(), value.to_vec()));

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, RANGE};
 use crate::host::range::HostedRange;
 use crate::host::{Host, Read};
-use bifro_range::span::{Priority, Span};
+use bifro_core::span::{Priority, Span};
 use std::time::Duration;
 
 /// A cluster with limits so small that checkpoints are frequent and a snapshot has many chunks.

@@ -4,9 +4,9 @@ use super::cluster::{Cluster, RANGE, STANDBY_KEYS};
 use super::random::{disturb, settle};
 use super::*;
 use crate::kv::Scan;
+use bifro_core::changes::Changes;
 use bifro_core::rng::Prng;
-use bifro_range::changes::Changes;
-use bifro_range::span::Span;
+use bifro_core::span::Span;
 
 const ALL: Scan = Scan { from: Vec::new(), to: None, limit: 0, bytes_max: 0 };
 

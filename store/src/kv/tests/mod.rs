@@ -10,7 +10,7 @@ mod tables;
 
 use super::*;
 use crate::data_dir::DataDir;
-use bifro_range::span::Span;
+use bifro_core::span::Span;
 use std::path::Path;
 
 /// A base whose checkpoints all go through the journal.
