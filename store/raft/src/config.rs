@@ -15,11 +15,8 @@ pub struct Config {
     pub heartbeat: Duration,
     /// The idle time after which a leader quiesces the group. `None` disables quiescence.
     pub quiesce_after: Option<Duration>,
-    /// Whether a leader answers reads from its lease, without asking its peers.
-    pub lease_reads: bool,
     /// The assumed bound on clock drift: over one election timeout, the monotonic clocks of any two replicas advance by
-    /// amounts that differ by at most this many percent. Lease reads are linearizable only while it holds; nothing else
-    /// needs it.
+    /// amounts that differ by at most this many percent. Only the leader's lease depends on it.
     pub clock_drift_percent: u32,
     /// The largest proposal, in bytes of data. Larger ones are refused.
     pub proposal_bytes_max: usize,
@@ -52,7 +49,6 @@ impl Config {
         election_timeout: ELECTION_TIMEOUT,
         heartbeat: Duration::from_millis(100),
         quiesce_after: Some(Duration::from_secs(5)),
-        lease_reads: true,
         clock_drift_percent: 10,
         proposal_bytes_max: 8 << 20,
         pending_entries_max: 16_384,

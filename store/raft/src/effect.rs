@@ -1,7 +1,7 @@
 //! The actions that a group requests from its host.
 
 use crate::message::Message;
-use crate::types::{Entry, HardState, Index, LogId, ReadId, SnapshotMeta, Term, WriteId};
+use crate::types::{Entry, HardState, Index, LogId, SnapshotMeta, Term, WriteId};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 
@@ -52,18 +52,6 @@ pub enum Effect {
         term: Term,
         /// The leader, if known.
         leader: Option<NodeId>,
-    },
-    /// The read may proceed: the state machine contains everything that was acknowledged before it was requested.
-    ReadReady {
-        /// The read.
-        read: ReadId,
-        /// The state machine has applied at least this.
-        index: Index,
-    },
-    /// The read cannot be answered here: leadership was lost.
-    ReadFailed {
-        /// The read.
-        read: ReadId,
     },
     /// A peer lacks many entries. It gets them only through [`crate::Group::send_piece`], for as long as
     /// [`crate::Group::backlog`] reports it.

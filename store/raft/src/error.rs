@@ -26,18 +26,6 @@ pub enum ProposeError {
     },
 }
 
-/// Why a read was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadError {
-    /// This replica is not the leader.
-    NotLeader {
-        /// The leader, if known.
-        leader: Option<NodeId>,
-    },
-    /// [`crate::limits::READS_PENDING_MAX`] reads are waiting.
-    Busy,
-}
-
 /// Why a membership change was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeError {

@@ -5,11 +5,11 @@
 //! dissertation "Consensus: Bridging Theory and Practice" (cited as dissertation).
 //!
 //! # How a host drives a group
-//! Feed any number of inputs (`handle_*`, and the commands `propose`, `read_index`, `change_membership`,
-//! `transfer_leadership`, `send_piece`, `offer_snapshot`, `compact`), then end the turn with [`Group::poll_effects`]
-//! and execute the effects in order. One turn makes at most one write to the log and one append per peer, so more
-//! inputs per turn give larger batches. Afterwards [`Group::next_timeout`] says when [`Group::handle_timeout`] is due;
-//! `None` means that only an input can change anything.
+//! Feed any number of inputs (`handle_*`, and the commands `propose`, `change_membership`, `transfer_leadership`,
+//! `send_piece`, `offer_snapshot`, `compact`), then end the turn with [`Group::poll_effects`] and execute the effects
+//! in order. One turn makes at most one write to the log and one append per peer, so more inputs per turn give larger
+//! batches. Afterwards [`Group::next_timeout`] says when [`Group::handle_timeout`] is due; `None` means that only an
+//! input can change anything.
 //!
 //! `now` must not go back between calls.
 //!
@@ -32,8 +32,8 @@
 //! contacts it ([`Undelivered::NoReplica`]), because no one else may know yet that the node is a member.
 //!
 //! # The single-voter group
-//! It votes for itself in its first turn, leads when that vote is durable, commits whenever its log is durable, answers
-//! reads at once, and has no timer.
+//! It votes for itself in its first turn, leads when that vote is durable, commits whenever its log is durable, always
+//! has the lease, and has no timer.
 #![no_std]
 extern crate alloc;
 #[cfg(test)]
@@ -53,11 +53,11 @@ mod types;
 
 pub use config::Config;
 pub use effect::{Effect, FetchId, LogWrite, Role};
-pub use error::{ChangeError, FetchError, ForceError, ProposeError, ReadError, RestoreError, TransferError, Violation};
+pub use error::{ChangeError, FetchError, ForceError, ProposeError, RestoreError, TransferError, Violation};
 pub use group::{Backlog, Group, Identity, Restored};
 pub use membership::{Membership, Poll};
 pub use message::{Body, Message, Round};
 pub use multi::{Batch, HeldMessages, Multi, Undelivered};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
-pub use types::{Entry, EntryKind, HardState, Index, LogId, ReadId, SnapshotMeta, Term, WriteId};
+pub use types::{Entry, EntryKind, HardState, Index, LogId, SnapshotMeta, Term, WriteId};

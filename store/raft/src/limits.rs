@@ -8,9 +8,6 @@ pub const ENTRY_OVERHEAD_BYTES: usize = 48;
 /// peer is a violation.
 pub const MEMBERS_MAX: usize = 1_024;
 
-/// Reads that wait for a confirmation or for the state machine. At the limit a read is refused as busy.
-pub const READS_PENDING_MAX: usize = 4_096;
-
 /// The maximum number of entries in a peer's message. More are a violation. Bounds the work of one call.
 pub const MESSAGE_ENTRIES_MAX: usize = 65_536;
 
@@ -22,7 +19,7 @@ pub const CATCH_UP_ENTRIES_MAX: u64 = 1_024;
 /// will follow once it has caught up.
 pub const MESSAGES_HELD_MAX: usize = 1_024;
 
-const _: () = assert!(MEMBERS_MAX > 1 && READS_PENDING_MAX > 0 && MESSAGE_ENTRIES_MAX > 0, "somebody must fit");
+const _: () = assert!(MEMBERS_MAX > 1 && MESSAGE_ENTRIES_MAX > 0, "somebody must fit");
 
 /// Bytes of applied entries that stay in memory although no peer is known to lack them. After an election, they save a
 /// read for a peer that is a little behind. Each group has its own, so this is small.

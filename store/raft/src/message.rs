@@ -15,7 +15,7 @@ pub struct Message {
     pub body: Body,
 }
 
-/// A sequence number on a leader's heartbeats and appends, which replies echo. Reads and leases count from the time at
+/// A sequence number on a leader's heartbeats and appends, which replies echo. A lease counts from the time at
 /// which the acknowledged round began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Round(pub u64);

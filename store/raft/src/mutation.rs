@@ -21,8 +21,6 @@ pub enum Mutation {
     ForgetOutgoingQuorum,
     /// A lease never ends.
     EternalLease,
-    /// Reads are answered without asking the peers.
-    ReadWithoutQuorum,
     /// A vote is given whether or not one was given before.
     VoteTwice,
     /// A vote is given to a candidate whose log lacks entries.
@@ -45,7 +43,7 @@ pub enum Mutation {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 15] = [
         Self::CountUnsyncedLeader,
         Self::VoteWithoutSync,
         Self::AcceptWithoutSync,
@@ -53,7 +51,6 @@ impl Mutation {
         Self::SkipLogMatching,
         Self::ForgetOutgoingQuorum,
         Self::EternalLease,
-        Self::ReadWithoutQuorum,
         Self::VoteTwice,
         Self::VoteForStaleLog,
         Self::CommitUnconfirmed,

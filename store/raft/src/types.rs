@@ -71,10 +71,6 @@ impl WriteId {
     pub const NONE: Self = Self(0);
 }
 
-/// Correlates [`crate::Group::read_index`] with its answer. The host chooses it, and the group only echoes it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ReadId(pub u64);
-
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKind {

@@ -37,7 +37,7 @@ impl Host {
             Effect::Persist { write, hard_state, log } => self.persist(range, write, hard_state, &log),
             Effect::Apply { entries } => self.apply(now, range, &entries),
             Effect::RoleChanged { role, term, leader } => self.handle_role(now, range, role, term, leader),
-            Effect::Send { .. } | Effect::ReadReady { .. } | Effect::ReadFailed { .. } => {}
+            Effect::Send { .. } => {}
             Effect::Fetch { fetch, first, last, bytes_max } => {
                 // These entries are not in memory. They are needed after a restart, or for a peer that is far behind.
                 self.last_request += 1;

@@ -127,6 +127,10 @@ impl Client {
                 self.operation = None;
                 within(&mut self.rng, world.settings.think)
             }
+            Answer::NoLease => {
+                self.operation = None;
+                within(&mut self.rng, world.settings.think)
+            }
             Answer::Lost => {
                 world.report.retries += 1;
                 within(&mut self.rng, BACK_OFF)

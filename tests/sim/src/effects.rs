@@ -7,7 +7,7 @@ use crate::options::{pick, within};
 use crate::replica::Ticket;
 use crate::world::{Answer, Input, World};
 use bifro_core::ids::{NodeId, RangeId};
-use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, Index, LogWrite, ReadId, Role};
+use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, Index, LogWrite, Role};
 use std::time::Duration;
 
 impl Node {
@@ -66,12 +66,6 @@ impl Node {
                     let (_, replica) = self.replica(range).expect("it lives");
                     world.checks[range.0 as usize].note_leader(self.id(), term, replica, self.disk.stored(range));
                 }
-            }
-            Effect::ReadReady { read, .. } => self.answer_read(range, read),
-            Effect::ReadFailed { read } => {
-                let shard = self.running();
-                let asked = shard.replicas.get_mut(&range).and_then(|replica| replica.reads.remove(&read));
-                shard.answers.extend(asked.map(|(_, ticket)| (ticket, Answer::Lost)));
             }
             Effect::Behind { peer } => self.later(world, Duration::ZERO, Input::Piece { range, life, to: peer }),
             Effect::PrepareSnapshot { to, at_least } => {
@@ -168,36 +162,27 @@ impl Node {
         }
     }
 
-    /// Starts a client's read.
+    /// Answers a client's read from the lease. As in the broker, a leader must first have applied an entry of its term.
     pub(crate) fn read(
         &mut self,
-        world: &mut World,
+        world: &World,
         range: RangeId,
         key: usize,
         ticket: Ticket,
     ) -> Result<(), Option<NodeId>> {
-        use bifro_raft::ReadError;
         let now = self.clock.read(world.queue.now());
-        world.reads += 1;
-        let read = ReadId(world.reads);
-        let shard = self.running();
-        let Some(group) = shard.multi.input(range) else { return Err(None) };
-        match group.read_index(now, read) {
-            Ok(()) => {
-                shard.replicas.get_mut(&range).expect("it lives").reads.insert(read, (key, ticket));
-                Ok(())
-            }
-            Err(ReadError::NotLeader { leader }) => Err(leader),
-            Err(ReadError::Busy) => Err(Some(self.id())),
+        let Some((group, replica)) = self.replica(range) else { return Err(None) };
+        if group.role() != Role::Leader {
+            return Err(group.leader());
         }
-    }
-
-    fn answer_read(&mut self, range: RangeId, read: ReadId) {
-        let shard = self.running();
-        let replica = shard.replicas.get_mut(&range).expect("it lives");
-        let Some((key, ticket)) = replica.reads.remove(&read) else { return };
-        let version = replica.machine.values[key].version;
-        shard.answers.push((ticket, Answer::Read { version }));
+        let is_current = replica.machine.applied.term == group.term();
+        let answer = if world.settings.lease_reads && is_current && group.has_leader_lease(now) {
+            Answer::Read { version: replica.machine.values[key].version }
+        } else {
+            Answer::NoLease
+        };
+        self.running().answers.push((ticket, answer));
+        Ok(())
     }
 
     /// Reads old entries from the log. May fail at random.

@@ -98,7 +98,7 @@ impl Simulation {
     fn skew_clock(&mut self) {
         self.world.report.clock_faults += 1;
         let (node, now) = (self.victim(), self.world.queue.now());
-        let leases = self.world.settings.config.lease_reads;
+        let leases = self.world.settings.lease_reads;
         let rng = &mut self.world.rng;
         // Two clocks at the ends of the narrow band differ by 9.9 %, the bound is 10 %.
         let rate = if leases { 953_000 + rng.below(94_001) } else { 600_000 + rng.below(1_000_000) };

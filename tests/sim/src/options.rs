@@ -104,6 +104,8 @@ pub(crate) struct Settings {
     pub(crate) groups: u64,
     /// A client's maximum delay between a response and its next operation.
     pub(crate) think: Duration,
+    /// Whether leaders answer reads. That needs their lease, and so limits the drift of clocks.
+    pub(crate) lease_reads: bool,
     /// Percentage of operations that are reads.
     pub(crate) reads_percent: u64,
     /// Maximum padding of a command, in bytes.
@@ -114,9 +116,10 @@ impl Settings {
     /// Draws random settings. Small limits make rare paths frequent, but must still let an empty replica catch up
     /// within [`HEALED_WITHIN`].
     pub(crate) fn random(rng: &mut Prng) -> Self {
+        let quiesce_after = pick(rng, &[None, Some(Duration::from_millis(500)), Some(Duration::from_secs(3))]);
+        let lease_reads = rng.below(2) == 0;
         let config = Config {
-            quiesce_after: pick(rng, &[None, Some(Duration::from_millis(500)), Some(Duration::from_secs(3))]),
-            lease_reads: rng.below(2) == 0,
+            quiesce_after,
             pending_entries_max: pick(rng, &[8, 1_000]),
             pending_bytes_max: pick(rng, &[1 << 10, 1 << 20]),
             inflight_messages_max: pick(rng, &[1, 4, 64]),
@@ -132,6 +135,7 @@ impl Settings {
             config,
             groups: 1 + rng.below(3),
             think: Duration::from_millis(pick(rng, &[100, 300, 1_500])),
+            lease_reads,
             reads_percent: pick(rng, &[10, 40, 70]),
             filler: pick(rng, &[0, 60, 400]),
         }

@@ -6,7 +6,7 @@ use crate::logcopy::LogCopy;
 use crate::machine::Machine;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
-use bifro_raft::{Entry, EntryKind, Group, HardState, Index, Membership, ReadId, Role, SnapshotMeta, Term};
+use bifro_raft::{Entry, EntryKind, Group, HardState, Index, Membership, Role, SnapshotMeta, Term};
 use std::collections::BTreeMap;
 
 /// Identifies one attempt of one client.
@@ -32,7 +32,6 @@ pub(crate) struct Replica {
     pub(crate) applying: Vec<Entry>,
     /// Pending proposals by index, with the term in which they were proposed.
     pub(crate) proposals: BTreeMap<Index, (Term, Ticket)>,
-    pub(crate) reads: BTreeMap<ReadId, (usize, Ticket)>,
     /// Snapshots that peers may fetch.
     pub(crate) offered: BTreeMap<NodeId, Checkpoint>,
     pub(crate) installing: Option<SnapshotMeta>,
@@ -70,7 +69,6 @@ impl Replica {
             members: stored.checkpoint.meta.membership.clone(),
             applying: Vec::new(),
             proposals: BTreeMap::new(),
-            reads: BTreeMap::new(),
             offered: BTreeMap::new(),
             installing: None,
             promise: LeasePromise::new(now),

@@ -39,14 +39,15 @@ pub fn a_follower_comes_back(seed: u64, options: &Options) -> Result<(), String>
 }
 
 /// Isolates one leader after another while clients write to the new leader and read from any node. A deposed leader
-/// must not serve stale reads. Even seeds use leases, odd seeds do not.
+/// must not serve stale reads.
 ///
 /// # Errors
 /// If an invariant is violated.
 pub fn leaders_are_cut_off(seed: u64, options: &Options) -> Result<(), String> {
     let random = Settings::random(&mut Prng::new(seed));
-    let config = Config { lease_reads: seed.is_multiple_of(2), quiesce_after: None, ..Config::DEFAULT };
-    let settings = Settings { config, groups: 1, think: Duration::from_millis(20), reads_percent: 50, ..random };
+    let config = Config { quiesce_after: None, ..Config::DEFAULT };
+    let think = Duration::from_millis(20);
+    let settings = Settings { config, groups: 1, think, lease_reads: true, reads_percent: 50, ..random };
     let mut simulation = Simulation::with_settings(seed, options.clone(), settings);
     simulation.world.weather = Weather::fair();
     guard(seed, options, simulation, |simulation| {

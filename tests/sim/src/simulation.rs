@@ -57,7 +57,6 @@ impl Simulation {
             trace: Trace::default(),
             report: Report::default(),
             answers: Vec::new(),
-            reads: 0,
             settings,
             options,
         };
@@ -282,7 +281,7 @@ impl Simulation {
             let data = self.clients[ticket.client].command(operation, &self.world.settings);
             self.nodes[node].propose(&self.world, operation.range, data, ticket)
         } else {
-            self.nodes[node].read(&mut self.world, operation.range, operation.key, ticket)
+            self.nodes[node].read(&self.world, operation.range, operation.key, ticket)
         };
         self.world.narrate(|| format!("{at}: {ticket:?} {operation:?}: {result:?}"));
         self.clients[ticket.client].note_attempt(&mut self.world, at, result);

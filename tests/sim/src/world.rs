@@ -67,6 +67,8 @@ pub(crate) enum Answer {
     Written { version: u64, id: LogId },
     /// The key has this version.
     Read { version: u64 },
+    /// The leader cannot answer a read now. The client gives it up.
+    NoLease,
     /// The attempt has not taken effect and never will.
     Lost,
 }
@@ -84,8 +86,6 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
     pub(crate) report: Report,
     pub(crate) answers: Vec<(Ticket, Answer)>,
-    /// Number of reads requested, used for unique read ids.
-    pub(crate) reads: u64,
 }
 
 impl World {

@@ -35,7 +35,7 @@ fn every_planted_mistake_is_found() {
             // Rising terms violate no invariant, so this needs a scripted scenario.
             Mutation::SkipPreVote => scripts::a_follower_comes_back(0, &options(mutation, 0)).err(),
             // A read must reach a deposed leader in the second before it steps down, which is rare in a random run.
-            Mutation::EternalLease | Mutation::ReadWithoutQuorum => {
+            Mutation::EternalLease => {
                 (0..20).find_map(|seed| scripts::leaders_are_cut_off(seed, &options(mutation, 0)).err())
             }
             _ => find(mutation).map(|failure| failure.to_string()),

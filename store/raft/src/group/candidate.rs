@@ -156,7 +156,6 @@ impl Group {
     pub(super) fn step_down(&mut self) {
         let was_leader = matches!(self.state, State::Leader(_));
         if was_leader {
-            self.fail_reads();
             [Timer::Heartbeat, Timer::CheckQuorum, Timer::Transfer]
                 .into_iter()
                 .for_each(|timer| self.timers.clear(timer));

@@ -2,7 +2,7 @@
 
 use super::progress::Progress;
 use crate::message::Round;
-use crate::types::{Index, ReadId};
+use crate::types::Index;
 use alloc::collections::VecDeque;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
@@ -21,10 +21,6 @@ pub(super) struct Leader {
     pub(super) rounds: VecDeque<(Round, Instant)>,
     /// The newest round that a quorum has answered, and when it began.
     pub(super) confirmed: Option<(Round, Instant)>,
-    /// Reads waiting for their round, in order.
-    pub(super) reads: VecDeque<WaitingRead>,
-    /// A round must begin for reads that were asked for in this turn.
-    pub(super) wants_round: bool,
     /// A peer must be probed again, in a new round.
     pub(super) needs_probe_round: bool,
     /// Heartbeats are due in this turn.
@@ -38,16 +34,6 @@ pub(super) struct Leader {
     pub(super) busy_at: Instant,
     /// The round in which the group went quiet. Replies to older rounds do not wake it.
     pub(super) quiet_round: Option<Round>,
-}
-
-/// A read that waits for a quorum's confirmation.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct WaitingRead {
-    pub(super) read: ReadId,
-    /// The index that must be applied before the read is answered.
-    pub(super) index: Index,
-    /// The round that must be confirmed; it begins at the end of the turn.
-    pub(super) round: Round,
 }
 
 /// A transfer of leadership.
@@ -66,8 +52,6 @@ impl Leader {
             round: Round(0),
             rounds: VecDeque::new(),
             confirmed: None,
-            reads: VecDeque::new(),
-            wants_round: false,
             needs_probe_round: false,
             beat: true,
             transfer: None,
@@ -81,7 +65,7 @@ impl Leader {
     pub(super) fn begin_round(&mut self, now: Instant) {
         self.round = Round(self.round.0 + 1);
         self.rounds.push_back((self.round, now));
-        (self.wants_round, self.needs_probe_round) = (false, false);
+        self.needs_probe_round = false;
     }
 
     /// Records that a quorum has answered `round`.

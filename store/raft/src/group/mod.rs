@@ -18,11 +18,11 @@ mod fetch;
 mod force;
 mod lead;
 mod leader;
+mod lease;
 mod members;
 mod output;
 mod progress;
 mod quiet;
-mod read;
 mod replicate;
 mod snapshot;
 #[cfg(test)]
@@ -41,7 +41,7 @@ use crate::limits::SPARE_TAIL_BYTES;
 use crate::log::Log;
 use crate::membership::Membership;
 use crate::message::{Body, Message, Round};
-use crate::types::{Entry, EntryKind, HardState, Index, LogId, ReadId, SnapshotMeta, Term, WriteId};
+use crate::types::{Entry, EntryKind, HardState, Index, LogId, SnapshotMeta, Term, WriteId};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -114,8 +114,6 @@ pub struct Group {
     outgoing: Vec<Outgoing>,
     events: Vec<Effect>,
     announced: (Role, Term, Option<NodeId>),
-    /// Confirmed reads waiting for the state machine.
-    confirmed_reads: VecDeque<(ReadId, Index)>,
     installing: Option<SnapshotMeta>,
     is_applying_paused: bool,
     fetches: Vec<(FetchId, FetchFor)>,
@@ -180,7 +178,6 @@ impl Group {
             outgoing: Vec::new(),
             events: Vec::new(),
             announced: (Role::Learner, term, None),
-            confirmed_reads: VecDeque::new(),
             installing: None,
             is_applying_paused: false,
             fetches: Vec::new(),

@@ -48,7 +48,6 @@ impl Group {
         self.write(out);
         self.hand_out_appliable();
         out.append(&mut self.events);
-        self.answer_reads(out);
         self.evict();
     }
 

@@ -47,10 +47,10 @@ impl Group {
     /// Whether all peers are up to date and the group has been idle for long enough.
     pub(super) fn may_quiesce(&self) -> bool {
         let (State::Leader(leader), Some(after)) = (&self.state, self.config.quiesce_after) else { return false };
-        let idle = leader.beat && self.now.since(leader.busy_at) >= after && !leader.wants_round;
+        let idle = leader.beat && self.now.since(leader.busy_at) >= after;
         let last = self.log.last().index;
         let done = self.log.applied() == last && self.log.durable() == last && !self.members.current().is_joint();
-        let waiting = leader.transfer.is_some() || !leader.reads.is_empty() || leader.peers.is_empty();
+        let waiting = leader.transfer.is_some() || leader.peers.is_empty();
         let silence_max = self.config.steady_heartbeat() + self.config.heartbeat * 2;
         let caught_up = leader.peers.values().all(|peer| {
             !peer.is_down && peer.knows_committed(last) && self.now.since(peer.last_contact) <= silence_max

@@ -42,12 +42,11 @@ impl Group {
         self.transfer_if_ready();
         let quiesces = self.may_quiesce();
         let (mut sender, leader) = self.sender().expect("this is the leader");
-        let sends_heartbeats = leader.beat || leader.wants_round;
+        let sends_heartbeats = core::mem::take(&mut leader.beat);
         if sends_heartbeats || leader.needs_probe_round {
             leader.begin_round(sender.now);
             sender.round = leader.round;
         }
-        leader.beat = false;
         for (to, peer) in &mut leader.peers {
             if !quiesces {
                 sender.replicate_to(*to, peer);

@@ -2,7 +2,6 @@
 
 use super::timers::Timer;
 use super::{Group, State};
-use crate::limits::READS_PENDING_MAX;
 
 impl Group {
     /// Checks the invariants that hold between any two calls. Cheap enough for every turn of a test, not for every turn
@@ -17,7 +16,6 @@ impl Group {
         assert!(self.hard_state_write <= self.last_write, "only what was written is durable");
         let in_order = self.writes.iter().zip(self.writes.iter().skip(1)).all(|(a, b)| a.write < b.write);
         assert!(in_order, "writes are in order");
-        assert!(self.confirmed_reads.len() <= READS_PENDING_MAX, "reads are bounded");
         if self.quiet {
             let leads = matches!(self.state, State::Leader(_));
             assert!(leads || matches!(self.state, State::Follower), "a quiet group has a leader and followers");
@@ -32,7 +30,6 @@ impl Group {
             State::Leader(leader) => {
                 assert!(self.leader == Some(self.identity.node), "a leader knows that it leads");
                 assert!(!leader.peers.contains_key(&self.identity.node), "a leader is not its own peer");
-                assert!(leader.reads.len() <= READS_PENDING_MAX, "reads are bounded");
                 assert!(!self.timers.is_set(Timer::Election), "a leader does not campaign");
                 let last = self.log.last().index;
                 leader.peers.values().for_each(|peer| peer.validate(last));

@@ -7,7 +7,7 @@ mod follower;
 mod force;
 mod found;
 mod leader;
-mod reads;
+mod lease;
 mod rig;
 mod single;
 mod snapshots;

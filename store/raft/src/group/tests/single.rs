@@ -1,7 +1,7 @@
 //! The group of one voter, which is what a single node runs on.
 
 use super::rig::*;
-use crate::types::{HardState, Index, LogId, ReadId, Term, WriteId};
+use crate::types::{HardState, Index, LogId, Term, WriteId};
 use crate::{ChangeError, Effect, Membership, ProposeError, Role};
 use alloc::vec;
 use bytes::Bytes;
@@ -58,10 +58,9 @@ fn proposals_of_a_turn_are_one_write_and_committed_when_it_is_durable() {
 }
 
 #[test]
-fn reads_are_answered_in_the_same_turn() {
-    let mut rig = leader();
-    assert_eq!(rig.group.read_index(rig.now, ReadId(9)), Ok(()));
-    assert_eq!(rig.poll(), [Effect::ReadReady { read: ReadId(9), index: Index(1) }]);
+fn the_lease_needs_no_round() {
+    let rig = leader();
+    assert!(rig.group.has_leader_lease(rig.now + core::time::Duration::from_secs(3_600)));
 }
 
 #[test]
