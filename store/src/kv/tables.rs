@@ -28,6 +28,9 @@ pub(super) const STATE_KEY: &[u8] = b"\xff\xffstate";
 /// One compaction writes at most about this much, because a larger keyspace has several levels.
 const COMPACTION_BYTES_MAX: u64 = 1 << 30;
 
+/// A committer compacts after its checkpoint, while its compactor may be merging another space.
+const COMPACTIONS_PER_COMMITTER: u64 = 2;
+
 fn may_hold_state(space: SpaceId) -> bool {
     !RangeId(space.0).is_local()
 }
@@ -44,10 +47,10 @@ impl Inner {
             && self.has_room_to_compact(place)
     }
 
-    /// As many compactions may run at once as there are committers. On a disk without room for that, fjall's one
-    /// worker does them.
+    /// Whether the disk has room for all compactions that may run at once. If not, fjall's one worker does them.
     pub(super) fn has_room_to_compact(&self, place: &Place) -> bool {
-        let compacted = place.data.tree.disk_space().min(COMPACTION_BYTES_MAX) * self.config.committers as u64;
+        let compactions = COMPACTIONS_PER_COMMITTER * self.config.committers as u64;
+        let compacted = place.data.tree.disk_space().min(COMPACTION_BYTES_MAX) * compactions;
         free_bytes(&self.path).is_ok_and(|free| free >= self.config.reserve_bytes + compacted)
     }
 

@@ -213,6 +213,21 @@ fn a_committer_merges_a_large_space_itself_if_the_compactor_is_far_behind() {
 }
 
 #[test]
+fn a_merge_needs_room_for_the_compactions_of_all_committers_and_all_compactors() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = with_large_spaces(dir.path());
+    commit(&base, &[("a", Some("1"))], 1);
+    let table_bytes = base.inner.place(SPACE).expect("there").data.tree.disk_space();
+    drop(base);
+    let compactions_that_fit = (crate::wal::free_bytes(dir.path()).expect("known") / table_bytes) as usize;
+    for (committers, has_room) in [(compactions_that_fit / 3, true), (compactions_that_fit * 2 / 3, false)] {
+        let config = FjallConfig { committers, merged_whole_bytes_max: 0, reserve_bytes: 0, ..FjallConfig::default() };
+        let base = FjallBase::open(&DataDir::open(dir.path()).expect("free"), config).expect("opened");
+        assert_eq!(base.wants_merge(SPACE), has_room);
+    }
+}
+
+#[test]
 fn filters_are_built_in_parts() {
     let dir = tempfile::tempdir().expect("a directory");
     let base = tabled(dir.path());
