@@ -27,9 +27,6 @@ pub const START_FORMAT: u32 = 3;
 /// The format of the releases up to 0.3. Only tests still write it, to get data for the conversion.
 pub const FIRST_FORMAT: u32 = 1;
 
-/// The first format in which ranges may share the entries of the log.
-pub const BUNDLES_FORMAT: u32 = 3;
-
 /// The text before the number in the marker file.
 const FORMAT_PREFIX: &str = "bifro-uring data format ";
 

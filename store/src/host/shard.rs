@@ -23,7 +23,6 @@ use super::throttle::Throttle;
 use super::write_time::WriteTime;
 use super::{Genesis, Node, Replication, StorageCells};
 use crate::blobs::BlobPort;
-use crate::data_dir::BUNDLES_FORMAT;
 use crate::fatal::{Fatal, Wake};
 use crate::kv::{KvDone, KvShard, SpaceId};
 use crate::wal::{GroupId, Space, WalPort};
@@ -120,8 +119,7 @@ impl Host {
         let (port, kv) = (node.wal.port(wake.clone()), node.kv.shard(wake.clone(), node.space.clone()));
         let mut host = Self::empty(node, port, kv, node.blobs.port(wake), fatal, now);
         node.cells.add(host.kv.metrics());
-        let has_bundles = host.format() >= BUNDLES_FORMAT;
-        let (local, replicated) = ranges.into_iter().partition(|(range, _)| has_bundles && range.is_local());
+        let (local, replicated) = ranges.into_iter().partition(|(range, _)| range.is_local());
         host.restore_local(node, local, now)?;
         for (range, founders) in replicated {
             let space = host.kv.open(SpaceId(range.0))?;

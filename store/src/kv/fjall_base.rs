@@ -220,7 +220,7 @@ impl FjallBase {
             None => self.inner.fresh_place(space)?,
         };
         let changes = Vec::from_iter(commit.changes);
-        let prefers_table = self.inner.prefers_table(space, &place, &changes);
+        let prefers_table = self.inner.prefers_table(&place, &changes);
         place.state.is_inhabited |= changes.iter().any(|(_, value)| value.is_some());
         place.state.applied = commit.applied;
         place.state.meta = commit.meta.to_vec();

@@ -9,20 +9,19 @@
 //! That record is never deleted. fjall replays the batches of its journals that are newer than every record in the
 //! tables. So without the record, a key that a table has deleted could come back after a compaction.
 //!
-//! Release 0.3 would take that record for a damaged retained message. So tables of retained messages lack it, and hold
-//! no deletions. A crash can leave such a table ahead of the catalog. The start then applies log entries again that the
-//! table has already, which is harmless: none of them calls a key [new](super::KvSpace::put_new).
+//! Releases 0.4 and 0.5 write tables of retained messages without that record, and without deletions. A crash can leave
+//! such a table ahead of the catalog. The start then applies log entries again that the table has already, which is
+//! harmless: none of them calls a key [new](super::KvSpace::put_new).
 
 use super::base::{Change, SpaceId, SpaceState};
 use super::error::KvError;
 use super::fjall_base::{Inner, Place, classify};
 use super::{complaint, record};
 use crate::wal::free_bytes;
-use bifro_core::ids::RangeId;
 use fjall::{AbstractTree, Keyspace};
 use std::fs::File;
 
-/// It follows all keys of ranges, and scans skip it. Release 0.3 ends the load of sessions before it.
+/// It follows all keys of ranges, and scans skip it.
 pub(super) const STATE_KEY: &[u8] = b"\xff\xffstate";
 
 /// One compaction writes at most about this much, because a larger keyspace has several levels.
@@ -31,20 +30,12 @@ const COMPACTION_BYTES_MAX: u64 = 1 << 30;
 /// A committer compacts after its checkpoint, while its compactor may be merging another space.
 const COMPACTIONS_PER_COMMITTER: u64 = 2;
 
-fn may_hold_state(space: SpaceId) -> bool {
-    !RangeId(space.0).is_local()
-}
-
 impl Inner {
     /// Whether these changes should skip the journal. A table needs several syncs, and brings a compaction nearer.
-    pub(super) fn prefers_table(&self, space: SpaceId, place: &Place, changes: &[Change<'_>]) -> bool {
+    pub(super) fn prefers_table(&self, place: &Place, changes: &[Change<'_>]) -> bool {
         // Deletions count too: the journal and the memtable would hold each of them in memory twice more.
         let bytes: usize = changes.iter().map(|(key, value)| value.unwrap_or(key).len()).sum();
-        // The deletions in the log would be skipped if the catalog called the space empty.
-        let needs_state = || !place.state.is_inhabited || changes.iter().any(|(_, value)| value.is_none());
-        bytes >= self.config.table_bytes_min
-            && (may_hold_state(space) || !needs_state())
-            && self.has_room_to_compact(place)
+        bytes >= self.config.table_bytes_min && self.has_room_to_compact(place)
     }
 
     /// Whether the disk has room for all compactions that may run at once. If not, fjall's one worker does them.
@@ -83,10 +74,8 @@ pub(super) fn write(space: SpaceId, place: &Place, changes: &[Change<'_>]) -> Re
                 None => table.write_tombstone(key)?,
             }
         }
-        if may_hold_state(space) {
-            let state = record::seal_state(space, place.generation, &place.state);
-            table.write(STATE_KEY, record::seal(STATE_KEY, &state))?;
-        }
+        let state = record::seal_state(space, place.generation, &place.state);
+        table.write(STATE_KEY, record::seal(STATE_KEY, &state))?;
         table.finish()
     };
     write().map_err(|error| complaint::failed(error.into()))

@@ -1,10 +1,12 @@
 //! Ranges without Raft share the entries of the log, and replay them at the next start.
 
 use super::*;
-use crate::data_dir::DataDir;
 use crate::harm::Harm;
-use crate::wal::WalEvent;
+use crate::host::entry::{to_wal, write_hard_state};
+use crate::wal::{Record, WalBatch, WalEvent};
+use bifro_core::changes::Changes;
 use bifro_core::ids::{RangeIdx, RangeKind};
+use bifro_raft::{Entry, EntryKind, HardState, LogId, Term};
 use std::path::Path;
 
 const A: RangeId = RangeId::of(RangeKind::Retain, RangeIdx(0));
@@ -168,12 +170,23 @@ fn a_start_deletes_the_old_bundles_that_no_range_needs() {
 #[test]
 fn bundles_continue_the_log_that_raft_has_written_before_the_upgrade() {
     let dir = tempfile::tempdir().expect("a directory");
-    let set_format = |number| DataDir::open(dir.path()).expect("usable").format.set(number).expect("written");
-    for (key, format) in [(0, 2), (1, 2), (2, 3), (3, 3)] {
-        set_format(format);
+    let rig = Rig::of(&dir, config(), &[]);
+    let voted = HardState { term: Term(1), vote: Some(rig.node.genesis().node), ..HardState::default() };
+    let put = |key| {
+        let mut changes = Changes::new();
+        changes.put(&number(key), false, |out| out.push(1));
+        EntryKind::Data(changes.take().into())
+    };
+    let entries = (1..).zip([EntryKind::Noop, put(0), put(1)]);
+    let mut batch = WalBatch::default();
+    batch.put_record(GroupId(A.0), Record::HARD_STATE, write_hard_state(&voted));
+    batch.append(GroupId(A.0), entries.map(|(at, kind)| to_wal(&Entry { id: LogId::new(1, at), kind })).collect());
+    rig.node.wal.write_now(vec![batch]).expect("written");
+    drop(rig);
+    for key in [2, 3] {
         let mut rig = Rig::bundled(&dir, config());
         rig.store(A, key, 10);
-        assert_eq!((rig.keys(), rig.bundles()), ([key as usize + 1, 0], key.saturating_sub(1)));
+        assert_eq!((rig.keys(), rig.bundles()), ([key as usize + 1, 0], key - 1));
     }
 }
 

@@ -59,17 +59,17 @@ fn a_checkpoint_of_many_deletions_skips_the_journal() {
 }
 
 #[test]
-fn retained_messages_get_a_table_without_a_state_unless_they_are_the_first_or_come_with_a_deletion() {
+fn retained_messages_get_tables_too() {
     let dir = tempfile::tempdir().expect("a directory");
     let (base, space) = (tabled(dir.path()), SpaceId(RangeId::of(RangeKind::Retain, RangeIdx(0)).0));
     let checkpoints = [&[("a", Some("first"))][..], &[("b", Some("second"))], &[("b", None), ("c", Some("third"))]];
     for (applied, changes) in (1..).zip(checkpoints) {
         conformance::commit(&base, space, changes, applied).expect("committed");
     }
-    assert_eq!(["first", "second", "third"].map(|text| journal_has(dir.path(), text)), [true, false, true]);
+    assert_eq!(["first", "second", "third"].map(|text| journal_has(dir.path(), text)), [false; 3]);
     drop(base);
-    let data = tabled(dir.path()).inner.place(space).expect("there").data;
-    assert_eq!(Vec::from_iter(data.iter().map(|pair| pair.key().expect("read").to_vec())), [b"a", b"c"]);
+    let records = conformance::everything(&tabled(dir.path()), space, 1).expect("read");
+    assert_eq!(Vec::from_iter(records.into_keys()), ["a", "c"]);
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_start_completes_a_checkpoint_that_has_only_its_table() {
     let base = tabled(crashed.path());
     assert_eq!(keys(&base), ["b"]);
     assert_eq!(base.state(SPACE).expect("read"), place.state);
-    assert_eq!(*base.view(SPACE).expect("there").state(), place.state, "release 0.3 reads only the catalog");
+    assert_eq!(*base.view(SPACE).expect("there").state(), place.state);
     drop(base);
     let base = fjall(crashed.path());
     commit(&base, &[("b", None)], 3);
