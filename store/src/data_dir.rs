@@ -116,7 +116,11 @@ impl Format {
     /// If the marker cannot be written.
     pub fn set(&self, number: u32) -> io::Result<()> {
         let dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
-        dir.iter().filter(|_| number != self.number()).try_for_each(|dir| write_marker(dir, number))?;
+        if let Some(dir) = &*dir
+            && number != self.number()
+        {
+            write_marker(dir, number)?;
+        }
         self.number.store(number, Ordering::Release);
         Ok(())
     }

@@ -47,7 +47,11 @@ impl BlobFiles {
     /// Reads all blobs, to find the damaged ones while other nodes still have good copies.
     pub(crate) fn scan(&self, pace: &ReadRate) {
         // Any other error concerns the process and not the file, and the next scan tries again.
-        _ = self.list().and_then(|all| all.into_iter().try_for_each(|id| self.read_at(pace, id).map(drop)));
+        for id in self.list().unwrap_or_default() {
+            if self.read_at(pace, id).is_err() {
+                break;
+            }
+        }
     }
 
     fn read_at(&self, pace: &ReadRate, id: BlobId) -> io::Result<Option<Vec<u8>>> {
@@ -108,7 +112,13 @@ impl BlobDisk for BlobFiles {
             data_dir::make(&drafts)?;
             drafts.join(id.to_string())
         };
-        self.write_through(&draft, id, bytes).inspect_err(|_| _ = (fs::remove_file(&draft), self.remove(id)))
+        let written = self.write_through(&draft, id, bytes);
+        if written.is_err() {
+            // The failure came before or after the rename, so either file may exist.
+            _ = fs::remove_file(&draft);
+            _ = self.remove(id);
+        }
+        written
     }
 
     fn remove(&self, id: BlobId) -> io::Result<()> {

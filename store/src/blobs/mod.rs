@@ -148,9 +148,13 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.threads.iter().for_each(|_| _ = self.sender.send(None));
+        for _ in &self.threads {
+            _ = self.sender.send(None);
+        }
         // The panic hook has already reported any panic.
-        self.threads.drain(..).for_each(|thread| _ = thread.join());
+        for thread in self.threads.drain(..) {
+            _ = thread.join();
+        }
     }
 }
 

@@ -64,7 +64,9 @@ impl Node {
                 log.check_manifest();
                 let begun = Instant::now();
                 // A peer may be waiting for an entry that cannot be read.
-                let has_failed = std::mem::replace(&mut failures, wal.wal_read_failures.read()) != failures;
+                let failures_before = failures;
+                failures = wal.wal_read_failures.read();
+                let has_failed = failures != failures_before;
                 // The node would go on confirming entries that it writes to a deleted file.
                 let has_shrunk = metrics.store_damaged.read() == 0 && log.looks_short(&data);
                 if begun < due && !has_failed && !has_shrunk {
@@ -72,7 +74,9 @@ impl Node {
                 }
                 let in_log = log.run(&data, &pace).map(|damage| damage.to_string());
                 let damage = in_log.or_else(|| base.scan_files(&pace).map(|damage| damage.to_string()));
-                damage.iter().for_each(|what| alarm(what));
+                if let Some(what) = &damage {
+                    alarm(what);
+                }
                 metrics.store_damaged.set(damage.is_some().into());
                 blobs.scan(&pace);
                 metrics.store_scanned_bytes.add(pace.read_bytes.read() - metrics.store_scanned_bytes.read());

@@ -52,7 +52,9 @@ pub(super) fn inspect(data: &Path, durability: Durability) -> Result<Inspected, 
                 return Err(OpenError::Damaged { path, offset: end as u64 });
             }
             known.set_synced(file, end as u64);
-            tails.extend((!is_closed).then_some((file, end as u64)));
+            if !is_closed {
+                tails.push((file, end as u64));
+            }
             is_closed |= end > Header::BYTES;
         }
     }

@@ -138,9 +138,9 @@ impl Progress {
 
     /// A change sends the pieces in flight again, because the next ones take another lane.
     pub(super) fn set_awaited(&mut self, is_awaited: bool) {
-        if core::mem::replace(&mut self.is_awaited, is_awaited) != is_awaited
-            && let Some(catch_up) = &mut self.catch_up
-        {
+        let has_changed = self.is_awaited != is_awaited;
+        self.is_awaited = is_awaited;
+        if has_changed && let Some(catch_up) = &mut self.catch_up {
             catch_up.is_ending = false;
             (self.next, self.inflight) = (self.matched.next(), Inflight::default());
         }

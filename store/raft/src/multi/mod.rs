@@ -49,7 +49,8 @@ struct Member {
 
 impl Member {
     fn touch(&mut self, touched: &mut Vec<RangeId>) -> &mut Group {
-        if !core::mem::replace(&mut self.is_touched, true) {
+        if !self.is_touched {
+            self.is_touched = true;
             touched.push(self.group.identity().range);
         }
         &mut self.group

@@ -32,7 +32,8 @@ impl HeldMessages {
         let held = Held { to, message, after };
         match self.held.get_mut(&range) {
             _ if after == WriteId::NONE => self.ready.push((to, range, held.message)),
-            Some(all) => all.extend((all.len() < MESSAGES_HELD_MAX).then_some(held)),
+            Some(all) if all.len() < MESSAGES_HELD_MAX => all.push(held),
+            Some(_) => {}
             None => _ = self.held.insert(range, alloc::vec![held]),
         }
     }
