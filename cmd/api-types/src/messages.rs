@@ -2,8 +2,14 @@
 
 use crate::request::Body;
 use crate::{Problem, Timestamp};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bifro_mqtt::property::Properties;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+
+/// The client id of what the API publishes.
+pub const API_CLIENT_ID: &str = "$api";
 
 endpoints! {
     /// Publish a message.
@@ -48,6 +54,19 @@ pub struct MessageProperties {
     /// In order; names may repeat.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub user_properties: Vec<UserProperty>,
+}
+
+impl From<Properties<'_>> for MessageProperties {
+    fn from(properties: Properties<'_>) -> Self {
+        let pair = |(name, value): (&str, &str)| UserProperty { name: name.to_owned(), value: value.to_owned() };
+        Self {
+            payload_is_utf8: properties.payload_format() == Some(1),
+            content_type: properties.content_type().map(str::to_owned),
+            response_topic: properties.response_topic().map(str::to_owned),
+            correlation_data_base64: properties.correlation_data().map(|data| STANDARD.encode(data)),
+            user_properties: properties.user_properties().map(pair).collect(),
+        }
+    }
 }
 
 impl MessageProperties {

@@ -7,6 +7,7 @@ use crate::target::tenant;
 use crate::template::{Body, Template};
 use crate::{Attempt, CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Outcome, Record, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
+use bifro_api_types::messages::API_CLIENT_ID;
 use bifro_core::message::QoS;
 use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
@@ -19,9 +20,6 @@ const VIA: &str = "bifro-via";
 /// Marks the copy of a command from the API, which has the id of its request just as the reply has. The value is the
 /// topic of the copy. So the mark is void on the reply of a device that returns all user properties.
 const COMMAND: &str = "bifro-command";
-
-/// The client id of what the API publishes.
-pub const API_CLIENT_ID: &str = "$api";
 
 /// Connectors that a message may pass. Without a limit, connectors that all feed one another would try every order.
 const HOPS_MAX: usize = 4;

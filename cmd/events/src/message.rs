@@ -3,10 +3,9 @@
 use super::clock::ClusterClock;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_api_types::messages::{MessageProperties, NewMessage, ShownMessage, UserProperty};
+use bifro_api_types::messages::{API_CLIENT_ID, MessageProperties, NewMessage, ShownMessage, UserProperty};
 use bifro_api_types::queues::QueueEntry;
 use bifro_api_types::{Problem, Timestamp};
-use bifro_connect::{API_CLIENT_ID, read_properties};
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::delayed;
 use bifro_core::ids::PublisherKey;
@@ -165,7 +164,7 @@ pub fn show(clock: &ClusterClock, view: &MessageView<'_>, bytes_max: usize) -> S
         qos: view.qos as u8,
         retain: view.retain,
         expires_at: view.expiry_at.map(|at| clock.date(at)),
-        properties: read_properties(Properties::new(view.properties)),
+        properties: Properties::new(view.properties).into(),
     }
 }
 

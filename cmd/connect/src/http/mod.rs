@@ -8,8 +8,6 @@ mod request;
 mod sink;
 mod stragglers;
 
-pub use request::read_properties;
-
 use crate::template::{Body, Points, Template};
 use crate::{Attempt, ConfigError, Context, Record, Signer, Sink, Target};
 use address::Address;

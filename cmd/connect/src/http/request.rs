@@ -4,8 +4,7 @@ use super::{Content, Service};
 use crate::{Fault, HIDDEN, Outcome, Record, hide_in_path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_api_types::messages::{MessageProperties, UserProperty};
-use bifro_mqtt::property::Properties;
+use bifro_api_types::messages::MessageProperties;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use reqwest::Url;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
@@ -27,18 +26,6 @@ pub(super) struct Request {
     pub(super) url: Url,
     pub(super) headers: HeaderMap,
     pub(super) body: Vec<u8>,
-}
-
-/// Properties as the API and the default body show them.
-pub fn read_properties(properties: Properties<'_>) -> MessageProperties {
-    let pair = |(name, value): (&str, &str)| UserProperty { name: name.to_owned(), value: value.to_owned() };
-    MessageProperties {
-        payload_is_utf8: properties.payload_format() == Some(1),
-        content_type: properties.content_type().map(str::to_owned),
-        response_topic: properties.response_topic().map(str::to_owned),
-        correlation_data_base64: properties.correlation_data().map(|data| STANDARD.encode(data)),
-        user_properties: properties.user_properties().map(pair).collect(),
-    }
 }
 
 /// The default body.
@@ -74,7 +61,7 @@ impl<'a> Message<'a> {
             topic: record.topic,
             qos: record.qos as u8,
             retain: record.retain,
-            properties: read_properties(record.trusted_properties()),
+            properties: record.trusted_properties().into(),
             payload,
             payload_base64: payload.is_none().then(|| STANDARD.encode(record.payload)),
         }
