@@ -115,7 +115,7 @@ impl Definition {
     pub fn check(&self) -> Result<Shape, KeyError> {
         let shape = self.shape()?;
         match self {
-            Self::Connector(config) => drop(bifro_connect::target(config)?),
+            Self::Connector(config) => bifro_connect::check(config)?,
             Self::Queue(config) if config.filters.is_empty() => {
                 return Err(KeyError::new("filters", "name the topics that the queue gets, such as [\"jobs/#\"]"));
             }

@@ -54,11 +54,39 @@ use select::Selection;
 use std::sync::Arc;
 use template::Field;
 
-/// Checks the keys of a connector, except those of its queue.
+/// The settings of a connector, as its kind has parsed them.
+enum Parsed {
+    Http(Arc<http::Service>),
+    Kafka(Arc<kafka::KafkaTarget>),
+    Local(Arc<local::Local>),
+    Mqtt(Arc<mqtt::Bridge>),
+    Postgres(Arc<postgres::Postgres>),
+}
+
+/// Checks the keys of a connector, except those of its queue. A program that calls only this function does not contain
+/// the clients of the targets.
 ///
 /// # Errors
 /// The first key that is wrong.
+pub fn check(config: &ConnectorConfig) -> Result<(), ConfigError> {
+    parse(config).map(drop)
+}
+
+/// The target of a connector.
+///
+/// # Errors
+/// As [`check`].
 pub fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
+    Ok(match parse(config)? {
+        Parsed::Http(target) => target,
+        Parsed::Kafka(target) => target,
+        Parsed::Local(target) => target,
+        Parsed::Mqtt(target) => target,
+        Parsed::Postgres(target) => target,
+    })
+}
+
+fn parse(config: &ConnectorConfig) -> Result<Parsed, ConfigError> {
     check_keys(config)?;
     credentials::check(config)?;
     if config.filters.is_empty() && config.incoming.is_empty() {
@@ -74,15 +102,15 @@ pub fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> 
     if !Selection::new(config)?.has_items() {
         check_elements(config)?;
     }
-    let target = match config.kind {
-        Local => local::target(config),
-        _ if config.url.is_empty() => Err(ConfigError::new("url", "name the address of the target")),
-        Http => http::target(config),
-        Kafka => kafka::target(config),
-        Mqtt => mqtt::target(config),
-        Postgres => postgres::target(config),
-    }?;
-    mistakes(config).into_iter().next().map_or(Ok(target), Err)
+    let parsed = match config.kind {
+        Local => Parsed::Local(local::target(config)?.into()),
+        _ if config.url.is_empty() => return Err(ConfigError::new("url", "name the address of the target")),
+        Http => Parsed::Http(http::Service::new(config)?.into()),
+        Kafka => Parsed::Kafka(kafka::target(config)?.into()),
+        Mqtt => Parsed::Mqtt(mqtt::target(config)?.into()),
+        Postgres => Parsed::Postgres(postgres::target(config)?.into()),
+    };
+    mistakes(config).into_iter().next().map_or(Ok(parsed), Err)
 }
 
 /// Refuses templates that name an element when there is no array.

@@ -27,7 +27,7 @@ const HOPS_MAX: usize = 4;
 /// Records in one write. A new reader repeats that many at most.
 const WINDOW: usize = 512;
 
-struct Local {
+pub(crate) struct Local {
     name: String,
     topic: Template,
     body: Body,
@@ -42,17 +42,17 @@ struct Rendered<'a> {
     expires_at_us: Option<u64>,
 }
 
-pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
+pub(crate) fn target(config: &ConnectorConfig) -> Result<Local, ConfigError> {
     let missing = || ConfigError::new("topic", "name the topic to publish on, such as \"alarms/${topic.2}\"");
     let topic = Template::parse("topic", config.topic.as_ref().ok_or_else(missing)?, tenant(config))?;
     check_topic(&topic.outline("x")).map_err(|problem| ConfigError::new("topic", problem))?;
-    Ok(Arc::new(Local {
+    Ok(Local {
         name: format!("{}.{}", tenant(config), config.name),
         topic,
         body: Body::parse(config.body.as_deref().unwrap_or("${payload}"), tenant(config))?,
         qos: QoS::from_bits(config.qos.unwrap_or(1)).ok_or_else(|| ConfigError::new("qos", "allowed is 0 to 2"))?,
         retain: config.retain.unwrap_or(false),
-    }))
+    })
 }
 
 /// Whether local connectors have made this message from a command.

@@ -43,7 +43,7 @@ enum Content {
 }
 
 /// A web service, and what it is sent.
-struct Service {
+pub(crate) struct Service {
     config: ConnectorConfig,
     address: Address,
     headers: Vec<(HeaderName, Template)>,
@@ -57,12 +57,8 @@ struct Service {
     warning: Once,
 }
 
-pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
-    Ok(Arc::new(Service::new(config)?))
-}
-
 impl Service {
-    fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
+    pub(crate) fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
         let (tenant, batch) = (crate::target::tenant(config), config.batch.unwrap_or(1));
         if !(1..=BATCH_MAX).contains(&batch) {
             return Err(ConfigError::new("batch", format!("allowed is 1 to {BATCH_MAX}")));

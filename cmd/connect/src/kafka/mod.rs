@@ -15,16 +15,16 @@ use record::{Incoming, Outgoing};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-struct KafkaTarget {
+pub(crate) struct KafkaTarget {
     client: Client,
     outgoing: Outgoing,
     incoming: Incoming,
 }
 
-pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
+pub(crate) fn target(config: &ConnectorConfig) -> Result<KafkaTarget, ConfigError> {
     let client = Client::new(config)?;
     let (outgoing, incoming) = (Outgoing::new(config)?, Incoming::new(config, &client.id)?);
-    Ok(Arc::new(KafkaTarget { client, outgoing, incoming }))
+    Ok(KafkaTarget { client, outgoing, incoming })
 }
 
 impl Target for KafkaTarget {
@@ -61,7 +61,7 @@ mod tests {
     use bifro_core::queue::PartitionEntry;
     use serde_json::{Value, json};
 
-    fn configured(keys: Value) -> Result<Arc<dyn Target>, ConfigError> {
+    fn configured(keys: Value) -> Result<KafkaTarget, ConfigError> {
         let mut config = json!({ "name": "out", "kind": "kafka", "url": "kafka://k:9092", "filters": ["#"] });
         keys.as_object().unwrap().iter().for_each(|(key, value)| config[key] = value.clone());
         target(&serde_json::from_value(config).unwrap())

@@ -24,20 +24,20 @@ use dial::{Dialer, Session};
 use mapping::Mapping;
 use std::sync::Arc;
 
-struct Bridge {
+pub(crate) struct Bridge {
     config: ConnectorConfig,
     dialer: Dialer,
     fallback: Option<Dialer>,
     mapping: Mapping,
 }
 
-pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
+pub(crate) fn target(config: &ConnectorConfig) -> Result<Bridge, ConfigError> {
     if config.rate == Some(0) {
         return Err(ConfigError::new("rate", "it must be at least 1: remove the key for no limit"));
     }
     let dialer = Dialer::new(config, "url", &config.url)?;
     let fallback = config.fallback_url.as_ref().map(|url| Dialer::new(config, "fallback_url", url)).transpose()?;
-    Ok(Arc::new(Bridge { config: config.clone(), dialer, fallback, mapping: Mapping::new(config)? }))
+    Ok(Bridge { config: config.clone(), dialer, fallback, mapping: Mapping::new(config)? })
 }
 
 impl Bridge {

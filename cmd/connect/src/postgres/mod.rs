@@ -62,7 +62,7 @@ const REQUIRED_DEFAULT_COLUMNS: usize = 8;
 /// PostgreSQL would cut a longer name.
 const NAME_BYTES_MAX: usize = 63;
 
-struct Postgres {
+pub(crate) struct Postgres {
     server: Server,
     timeout: Duration,
     /// Quoted for SQL.
@@ -76,7 +76,7 @@ struct Postgres {
     required_columns: usize,
 }
 
-pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
+pub(crate) fn target(config: &ConnectorConfig) -> Result<Postgres, ConfigError> {
     if config.table.is_none() && !config.columns.is_empty() {
         return Err(ConfigError::new("table", "name the table that has these columns"));
     }
@@ -95,7 +95,7 @@ pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, Config
         Some(key) => Err(ConfigError::new("upsert", format!("{key:?} has no template: add it to columns"))),
         None if keeps_old_values && !target.upserts() => Err(ConfigError::new("keep_old_values", "it needs upsert")),
         None if created.is_some() && target.upserts() => Err(ConfigError::new("table", "upsert needs this key")),
-        None => Ok(Arc::new(target)),
+        None => Ok(target),
     }
 }
 
