@@ -5,11 +5,10 @@
 //! | [`node`] | starts the parts, connects them, and stops them |
 //! | `admin` | the HTTP endpoint: connections, TLS, probes, metrics |
 //! | `api` | the routes of the management API |
-//! | [`selfcheck`], `signals`, [`cli`] | the process and its machine |
+//! | `signals`, [`cli`] | the signals and the command line of the process |
 
 mod admin;
 mod api;
 pub mod cli;
 pub mod node;
-pub mod selfcheck;
 mod signals;

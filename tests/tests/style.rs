@@ -44,15 +44,16 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("store/services", "core genesis mqtt raft range store"),
     (
         "cmd",
-        "access api-types broker cluster config control core events genesis health mqtt services store swim transport",
+        "access api-types broker cluster config control core events genesis health machine mqtt services store swim transport",
     ),
     ("cmd/api-types", "core mqtt"),
     ("cmd/config", "access api-types connect core events mqtt transport"),
     ("cmd/connect", "api-types core decode mqtt"),
     ("cmd/control", "access api-types broker cluster config connect core events health mqtt store swim transport"),
-    ("cmd/ctl", "access api-types config connect core decode events mqtt node store transport"),
+    ("cmd/ctl", "access api-types config connect core decode events machine mqtt node store transport"),
     ("cmd/decode", ""),
     ("cmd/events", "access api-types broker core decode mqtt transport"),
+    ("cmd/machine", "config core store transport"),
     ("cmd/manuals", ""),
     ("cmd/access", "api-types broker connect core mqtt transport"),
     ("bench", "core manuals mqtt"),
@@ -61,14 +62,14 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("tests", "core mqtt"),
     ("tests/sim", "broker core genesis health mqtt raft services store swim transport"),
     ("tests/torture", "core raft range services store"),
-    (".", "config core ctl events manuals node"),
+    (".", "config core ctl events machine manuals node"),
 ];
 
 /// Crates with their modules, the lowest first. Each may use only those before it.
 const MODULES: &[(&str, &str)] = &[
     ("cmd/access/src/", "turns auth disk journal acl directory accounts revocations"),
     ("cmd/events/src/", "beat clock logging selection message reports"),
-    ("cmd/src/", "cli signals selfcheck api admin node"),
+    ("cmd/src/", "cli signals api admin node"),
 ];
 
 /// Crates below the sans-IO line.

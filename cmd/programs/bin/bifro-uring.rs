@@ -4,7 +4,6 @@ use bifro_config::{Environment, Loaded, Source};
 use bifro_events::logging;
 use bifro_node::cli::Arguments;
 use bifro_node::node::{self, StartError};
-use bifro_node::selfcheck;
 use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
@@ -39,7 +38,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
         return Ok(());
     }
     if arguments.salvage {
-        selfcheck::directory::become_owner(loaded.config.node.data_dir.as_ref())?;
+        bifro_machine::directory::become_owner(loaded.config.node.data_dir.as_ref())?;
         writeln!(std::io::stdout(), "{}", node::salvage(&loaded)?)?;
         return Ok(());
     }

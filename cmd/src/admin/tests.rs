@@ -280,7 +280,7 @@ fn slow_clients_are_cut_off_while_others_are_served() {
 #[test]
 fn a_probe_gets_in_while_silent_connections_fill_the_endpoint() {
     // Both ends of the connections are in this process. With the usual limit of 1,024, other tests would get no socket.
-    crate::selfcheck::descriptors();
+    bifro_machine::descriptors();
     let config = AdminConfig { monitoring_bind: config().bind, ..config() };
     let admin = start(&config, state()).expect("free ports on loopback");
     let mut silent: Vec<TcpStream> = (0..ADMIN_CONNECTIONS_MAX).map(|_| connect(&admin)).collect();

@@ -2,8 +2,9 @@
 
 use super::StartError;
 use bifro_core::config::ClusterConfig;
+use bifro_machine::network::look_up;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 /// Attempts to resolve a name: a container's DNS record may appear after its start.
@@ -35,14 +36,6 @@ pub(super) fn advertised(config: &ClusterConfig, bound: SocketAddr) -> Result<So
         }
         std::thread::sleep(PAUSE);
     }
-}
-
-/// Resolves `name`, preferring the address family of `bound`.
-pub fn look_up(name: &str, bound: SocketAddr) -> io::Result<SocketAddr> {
-    let failed = |problem: String| io::Error::other(format!("{name}: {problem}"));
-    let found: Vec<SocketAddr> = name.to_socket_addrs().map_err(|error| failed(error.to_string()))?.collect();
-    let fits = found.iter().find(|address| address.is_ipv4() == bound.is_ipv4());
-    fits.or(found.first()).copied().ok_or_else(|| failed("has no address".to_owned()))
 }
 
 /// The source address on the route to the first routable seed. Remote seeds are preferred to loopback.

@@ -1,9 +1,9 @@
 //! Why a node does not start, in words for the person who started it.
 
 use super::listeners::ListenerError;
-use crate::selfcheck::{Lack, directory};
 use bifro_access::auth::LoadError;
 use bifro_cluster::{ClaimError, FoundingError, UnderlayError};
+use bifro_machine::{Lack, directory};
 use bifro_store::data_dir::DataDirError;
 use bifro_store::fatal;
 use bifro_store::host::HostError;

@@ -7,6 +7,7 @@ use bifro_control::cells::load_tls;
 use bifro_core::client::Transport;
 use bifro_core::config::{ListenerConfig, Protocol};
 use bifro_events::logging::Reasons;
+use bifro_machine::network::bind_remedy;
 use bifro_transport::limiter::{ConnLimiter, ConnLimits, Descriptors};
 use bifro_transport::ring::{listener_tcp, listener_unix, probe_idle_connections};
 use bifro_transport::stage::proxy::ProxyConfig;
@@ -40,18 +41,6 @@ pub enum ListenerError {
         /// The reason.
         source: TlsConfigError,
     },
-}
-
-/// What to do about an address that the system refuses.
-pub fn bind_remedy(refusal: &io::Error) -> &'static str {
-    match refusal.kind() {
-        io::ErrorKind::AddrNotAvailable => "no network card of this machine has the address",
-        io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need root or CAP_NET_BIND_SERVICE, and a socket a directory that this user may write to"
-        }
-        io::ErrorKind::NotFound => "the directory is missing",
-        _ => "is another process using the address?",
-    }
 }
 
 /// Where WebSocket clients are served unless `ws_path` says otherwise: the usual path, and the one that MQTT.js,

@@ -19,16 +19,11 @@ mod storage;
 mod watcher;
 mod zones;
 
-pub use address::look_up;
-pub use listeners::bind_remedy;
-
 pub use apart::set_apart;
 pub use error::StartError;
 pub use salvage::salvage;
 
 use crate::admin::{self, AdminHandle};
-use crate::selfcheck;
-use crate::selfcheck::Findings;
 use crate::signals::{self, Request};
 use bifro_access::acl::AclAuthorizer;
 use bifro_access::auth::{AuthConfig, AuthPlane};
@@ -45,6 +40,7 @@ use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_events::logging;
 use bifro_events::logging::Logging;
+use bifro_machine::{Findings, shard_count};
 use bifro_store::fatal::Wake;
 use bifro_store::host::random;
 use bifro_transport::clock::Clock;
@@ -121,7 +117,7 @@ struct ShardSeed {
 /// Why it could not start.
 pub fn run(loaded: Loaded) -> Result<(), StartError> {
     loaded.check_effects()?;
-    selfcheck::limits::spare_address_space();
+    bifro_machine::limits::spare_address_space();
     let shards = shard_count(&loaded);
     let logging = Arc::new(Logging::start(&loaded.config.log, usize::from(shards))?);
     let data_dir = loaded.config.node.data_dir.clone();
@@ -243,7 +239,7 @@ fn finish(admin: &AdminHandle, control: Arc<Control>, underlay: Option<Underlay>
 /// Checks that the machine can run the node, and logs the warnings.
 fn check_machine(loaded: &Loaded, shards: u16) -> Result<Findings, StartError> {
     storage::check_disk(loaded)?;
-    let findings = selfcheck::run(&loaded.config, shards).map_err(StartError::Machine)?;
+    let findings = bifro_machine::run(&loaded.config, shards).map_err(StartError::Machine)?;
     for warning in &findings.warnings {
         tracing::warn!("{warning}");
     }
@@ -309,14 +305,6 @@ fn exit_during_startup(logging: Arc<Logging>) -> impl FnMut(Request) + Send {
             logging.flush(LOG_TIMEOUT);
             std::process::exit(0);
         }
-    }
-}
-
-/// The configured number of shards, or else the one that suits the machine.
-pub fn shard_count(loaded: &Loaded) -> u16 {
-    match loaded.config.node.cores {
-        0 => cores::recommended_shards(),
-        cores => cores,
     }
 }
 
@@ -401,7 +389,7 @@ fn io_settings(loaded: &Loaded, shards: u16, backend: Backend) -> (ExecutorsConf
         buffer_bytes: config.limits.ring_buffer_bytes,
         turn_bytes: config.limits.turn_bytes as usize,
         spin: Duration::from_micros(config.node.spin_us.into()),
-        ..selfcheck::backend::ring_sizes(shards)
+        ..bifro_machine::backend::ring_sizes(shards)
     };
     (ExecutorsConfig { backend, shards, pin, name: "shard".to_owned() }, ring)
 }

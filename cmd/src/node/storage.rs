@@ -1,7 +1,6 @@
 //! The node's storage, and how each shard gets its services over it.
 
 use super::{StartError, restart};
-use crate::selfcheck;
 use bifro_broker::{Gate, TenantRegistry};
 use bifro_cluster::identity;
 use bifro_config::{Loaded, memory};
@@ -274,7 +273,7 @@ pub(super) fn directory(loaded: &Loaded) -> Result<Option<NodeDir>, StartError> 
 /// Refuses a data directory on which `fsync` would promise what it cannot keep.
 pub(super) fn check_disk(loaded: &Loaded) -> Result<(), StartError> {
     if loaded.config.store.durability == StoreDurability::Fsync
-        && let Some(problem) = selfcheck::directory::false_disk(Path::new(&loaded.config.node.data_dir))
+        && let Some(problem) = bifro_machine::directory::false_disk(Path::new(&loaded.config.node.data_dir))
     {
         return Err(StartError::DataDir(problem));
     }
@@ -321,9 +320,9 @@ pub(super) fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
         kv: FjallConfig {
             cache_bytes: (budget / CACHE_SHARE).clamp(CACHE_BYTES.0, CACHE_BYTES.1),
             journal_bytes: (budget / UNFLUSHED_SHARE).clamp(UNFLUSHED_BYTES.0, UNFLUSHED_BYTES.1),
-            committers: usize::from(super::shard_count(loaded) / SHARDS_PER_COMMITTER).max(COMMITTERS_MIN),
+            committers: usize::from(bifro_machine::shard_count(loaded) / SHARDS_PER_COMMITTER).max(COMMITTERS_MIN),
             reserve_bytes: reserve_bytes / 4,
-            files_max: files_cached(selfcheck::descriptors()),
+            files_max: files_cached(bifro_machine::descriptors()),
             ..FjallConfig::default()
         },
         space: SpaceLimits {

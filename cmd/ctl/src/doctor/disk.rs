@@ -2,7 +2,7 @@
 
 use super::{Report, Verdict};
 use bifro_core::config::{NodeConfig, StoreDurability};
-use bifro_node::selfcheck::directory;
+use bifro_machine::directory;
 use bifro_store::data_dir::DataDirError;
 use bifro_store::host::{NodeDir, random};
 use bifro_store::wal::free_bytes;

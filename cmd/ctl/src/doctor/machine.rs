@@ -1,22 +1,22 @@
-//! Kernel, back end, resource limits and clock. The decisions are those of [`selfcheck`], which the node runs too.
+//! Kernel, back end, resource limits and clock. The decisions are those of [`bifro_machine`], which the node runs too.
 
 use super::{Report, Verdict};
 use bifro_config::memory;
 use bifro_core::config::{IoMode, NodeConfig, ProcessConfig};
-use bifro_node::selfcheck::{self, Needs, backend, limits};
+use bifro_machine::{Needs, backend, limits};
 use bifro_transport::cores;
 
 pub(super) fn examine(config: &NodeConfig, shards: u16) -> Report {
-    let (needs, release) = (Needs::of(config, shards), selfcheck::kernel_release());
+    let (needs, release) = (Needs::of(config, shards), bifro_machine::kernel_release());
     vec![
-        ("kernel", selfcheck::kernel_warning(&release).map_or(Verdict::Ok(release), Verdict::Warn)),
+        ("kernel", bifro_machine::kernel_warning(&release).map_or(Verdict::Ok(release), Verdict::Warn)),
         ("back end", back_end(config.node.io, needs.shards)),
         ("locked memory", locked_memory(config.node.io, needs.shards)),
         ("descriptors", descriptors(&needs)),
         ("cores", shard_count(shards)),
         ("memory", memory_budget(&config.node)),
         ("other limits", limits::warning(needs.shards).map_or(Verdict::Ok("none in the way".into()), Verdict::Warn)),
-        ("clock", selfcheck::clock_warning().map_or_else(clock_synchronization, Verdict::Warn)),
+        ("clock", bifro_machine::clock_warning().map_or_else(clock_synchronization, Verdict::Warn)),
     ]
 }
 
@@ -40,8 +40,8 @@ fn locked_memory(mode: IoMode, shards: u64) -> Verdict {
 }
 
 fn descriptors(needs: &Needs) -> Verdict {
-    match selfcheck::connection_capacity(needs) {
-        Ok((fit, None)) => Verdict::Ok(format!("{}, enough for {fit} connections", selfcheck::descriptors())),
+    match bifro_machine::connection_capacity(needs) {
+        Ok((fit, None)) => Verdict::Ok(format!("{}, enough for {fit} connections", bifro_machine::descriptors())),
         Ok((_, Some(warning))) => Verdict::Warn(warning),
         Err(lack) => Verdict::Fail(lack.to_string()),
     }
@@ -56,7 +56,7 @@ fn shard_count(shards: u16) -> Verdict {
 fn memory_budget(process: &ProcessConfig) -> Verdict {
     let (budget, limit) = (memory::budget_bytes(process) >> 20, memory::limit_bytes() >> 20);
     let fits = Verdict::Ok(format!("a budget of {budget} MiB out of {limit} MiB"));
-    selfcheck::memory_warning(process).map_or(fits, Verdict::Warn)
+    bifro_machine::memory_warning(process).map_or(fits, Verdict::Warn)
 }
 
 /// The node itself does not ask this, because sandboxes kill callers of adjtimex.

@@ -10,8 +10,8 @@ use super::Console;
 use super::endpoint::Admin;
 use super::error::CtlError;
 use bifro_config::{Environment, Loaded, Source};
+use bifro_machine::directory;
 use bifro_node::node;
-use bifro_node::selfcheck::directory;
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -86,7 +86,7 @@ impl DoctorArgs {
             Ok(()) => Verdict::Ok(loaded.source.to_string()),
             Err(error) => Verdict::Fail(error.to_string()),
         };
-        let (config, shards) = (&loaded.config, node::shard_count(&loaded));
+        let (config, shards) = (&loaded.config, bifro_machine::shard_count(&loaded));
         let mut report = vec![("configuration", files)];
         report.extend(machine::examine(config, shards));
         let is_in_use = disk::is_in_use(config);

@@ -2,8 +2,8 @@
 
 use super::{Report, Verdict};
 use bifro_core::config::{ClusterConfig, NodeConfig};
-use bifro_node::node::{bind_remedy, look_up};
-use bifro_node::selfcheck::directory;
+use bifro_machine::directory;
+use bifro_machine::network::{bind_remedy, look_up};
 use bifro_store::host::random;
 use bifro_transport::links::socket_buffer_warning;
 use bifro_transport::ring::listener_tcp;

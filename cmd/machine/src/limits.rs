@@ -16,7 +16,7 @@ const OTHER_THREADS: u64 = 32;
 
 /// Keeps glibc from reserving 64 MiB of addresses for each thread, where addresses are scarce. Its allocator serves
 /// only libc itself. Call it before threads are started.
-pub(crate) fn spare_address_space() {
+pub fn spare_address_space() {
     if address_space_bytes() < u64::MAX {
         // SAFETY: no pointers.
         unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };

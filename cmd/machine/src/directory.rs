@@ -24,7 +24,7 @@ pub fn is_in_memory(dir: &Path) -> io::Result<bool> {
 }
 
 /// The cause and the remedy, if `dir` looks as if it were on a disk, but is in memory.
-pub(crate) fn false_disk(dir: &Path) -> Option<String> {
+pub fn false_disk(dir: &Path) -> Option<String> {
     let existing = nearest_existing(dir).canonicalize().ok()?;
     let is_temporary = TEMPORARY.iter().any(|root| existing.starts_with(root));
     (!is_temporary && is_in_memory(&existing).ok()?).then(|| {

@@ -3,10 +3,12 @@
 pub mod backend;
 pub mod directory;
 pub mod limits;
+pub mod network;
 
-use bifro_config::memory;
+use bifro_config::{Loaded, memory};
 use bifro_core::config::{ListenerConfig, NodeConfig, ProcessConfig, Protocol};
 use bifro_store::kv::files_cached;
+use bifro_transport::cores;
 use bifro_transport::ring::Backend;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs;
@@ -113,6 +115,14 @@ pub fn run(config: &NodeConfig, shards: u16) -> Result<Findings, Vec<Lack>> {
             Ok(Findings { backend, connections_fit, warnings: warnings.into_iter().flatten().collect() })
         }
         (capacity, backend) => Err(capacity.err().into_iter().chain(backend.err()).collect()),
+    }
+}
+
+/// The configured number of shards, or else the one that suits the machine.
+pub fn shard_count(loaded: &Loaded) -> u16 {
+    match loaded.config.node.cores {
+        0 => cores::recommended_shards(),
+        cores => cores,
     }
 }
 

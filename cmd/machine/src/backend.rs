@@ -51,7 +51,7 @@ fn memlock_in_use(shards: u64) -> Option<String> {
 }
 
 /// The sizes of a shard's ring, so that the first shards leave lockable memory for the last.
-pub(crate) fn ring_sizes(shards: u16) -> RingConfig {
+pub fn ring_sizes(shards: u16) -> RingConfig {
     let (full, is_ample) = (RingConfig::default(), lockable_bytes() / u64::from(shards.max(1)) >= MEMLOCK_AMPLE);
     if is_ample { full } else { RingConfig { entries: full.entries / 4, cq_entries: full.cq_entries / 4, ..full } }
 }
