@@ -50,7 +50,7 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("cmd/config", "access api-types connect core events mqtt transport"),
     ("cmd/connect", "api-types core decode mqtt"),
     ("cmd/control", "access api-types broker cluster config connect core events health mqtt store swim transport"),
-    ("cmd/ctl", "access api-types config connect core decode events machine mqtt node store transport"),
+    ("cmd/ctl", "access api-types config connect core decode events machine mqtt store transport"),
     ("cmd/decode", ""),
     ("cmd/events", "access api-types broker core decode mqtt transport"),
     ("cmd/machine", "config core store transport"),

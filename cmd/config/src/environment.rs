@@ -45,6 +45,11 @@ impl Environment {
         Self(variables.filter(|(name, _)| name.starts_with(PREFIX)).collect())
     }
 
+    /// The names and the values.
+    pub fn variables(&self) -> impl Iterator<Item = (&String, &OsString)> {
+        self.0.iter()
+    }
+
     /// The overrides in the order in which they apply: a table before its keys, and array elements by index.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 //!
 //! Secrets are never written to standard output or error, except a new API key and the generated secrets of users.
 
+mod broker;
 mod certs;
 mod cluster;
 mod connection;

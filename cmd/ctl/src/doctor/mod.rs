@@ -7,11 +7,11 @@ mod network;
 mod upgrade;
 
 use super::Console;
+use super::broker::Broker;
 use super::endpoint::Admin;
 use super::error::CtlError;
 use bifro_config::{Environment, Loaded, Source};
 use bifro_machine::directory;
-use bifro_node::node;
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -82,10 +82,7 @@ impl DoctorArgs {
         if let Some(Err(error)) = installed.map(|_| directory::become_owner(Path::new(&loaded.config.node.data_dir))) {
             return vec![("user", Verdict::Fail(error.to_string()))];
         }
-        let files = match node::check(&loaded) {
-            Ok(()) => Verdict::Ok(loaded.source.to_string()),
-            Err(error) => Verdict::Fail(error.to_string()),
-        };
+        let files = examine_files(&loaded);
         let (config, shards) = (&loaded.config, bifro_machine::shard_count(&loaded));
         let mut report = vec![("configuration", files)];
         report.extend(machine::examine(config, shards));
@@ -104,6 +101,17 @@ impl DoctorArgs {
             Some(Err(error)) => vec![("upgrade", Verdict::Fail(error.to_string()))],
             None => Report::new(),
         }
+    }
+}
+
+fn examine_files(loaded: &Loaded) -> Verdict {
+    if let Err(errors) = loaded.check_effects() {
+        return Verdict::Fail(errors.to_string());
+    }
+    match Broker::find().map(|broker| broker.check(&loaded.source, &loaded.environment)) {
+        Ok(Ok(())) => Verdict::Ok(loaded.source.to_string()),
+        Ok(Err(error)) => Verdict::Fail(error),
+        Err(problem) => Verdict::Warn(format!("the files that {} names are not checked: {problem}", loaded.source)),
     }
 }
 

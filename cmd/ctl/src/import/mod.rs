@@ -20,6 +20,7 @@ mod settings;
 
 use self::conf::{Conf, PathMap};
 use self::report::Report;
+use super::broker::Broker;
 use super::{Console, CtlError};
 use bifro_config::{Loaded, Source};
 use clap::Subcommand;
@@ -71,7 +72,7 @@ impl ImportCommand {
         let has_accounts = access.accounts.is_some();
         let (files, admin_port) = node_toml::render(&listeners, access, &settings, connectors, &report);
         let mut created = Vec::new();
-        if let Err(error) = write(out, &files, &mut created).and_then(|()| validate(out)) {
+        if let Err(error) = write(out, &files, &mut created).and_then(|()| validate(out, console)) {
             for path in created {
                 // The first error is the one to report.
                 let _ = fs::remove_file(path);
@@ -118,10 +119,14 @@ fn write(dir: &Path, files: &[OutputFile], created: &mut Vec<PathBuf>) -> Result
 }
 
 /// Runs the checks of `bifro-uring --check-config`.
-fn validate(dir: &Path) -> Result<(), CtlError> {
+fn validate(dir: &Path, console: &mut Console<'_>) -> Result<(), CtlError> {
     let rejected = |problem: String| {
         CtlError::Usage(format!("the broker would not start with the result, so nothing was written: {problem}"))
     };
     let loaded = Loaded::load(Source::File(dir.join(node_toml::NAME))).map_err(|error| rejected(error.to_string()))?;
-    bifro_node::node::check(&loaded).map_err(|error| rejected(error.to_string()))
+    match Broker::find() {
+        Ok(broker) => broker.check(&loaded.source, &loaded.environment).map_err(rejected),
+        Err(problem) => writeln!(console.notes, "the files that {} names are not checked: {problem}", loaded.source)
+            .map_err(CtlError::output),
+    }
 }

@@ -45,6 +45,21 @@ fn a_good_machine_passes_and_nothing_is_left_behind() {
 }
 
 #[test]
+fn without_the_broker_of_its_release_the_doctor_says_what_it_has_not_checked() {
+    let dir = Dir(Broker::directory(LISTENER, &[]));
+    let copy = |to: &str| {
+        // A copy that this process writes could be busy while another test forks.
+        let original = bifro_tests::process::binaries().join("bifroctl");
+        assert!(Command::new("cp").arg(original).arg(dir.0.join(to)).status().expect("cp runs").success());
+    };
+    let report = || doctor(Command::new(dir.0.join("bifroctl")), &dir.0, 0);
+    copy("bifroctl");
+    assert_line(&report(), "warn  configuration", "bifro-uring cannot be run");
+    std::os::unix::fs::symlink("/bin/true", dir.0.join("bifro-uring")).expect("a link");
+    assert_line(&report(), "warn  configuration", "bifro-uring is of another release");
+}
+
+#[test]
 fn what_stops_a_node_fails_and_a_fallback_only_warns() {
     if !has(&["prlimit"]) {
         return;
