@@ -1,6 +1,7 @@
 //! A *blob* is a large payload that has an id of its own. Records and frames carry only the id, so the bytes go to each
 //! node once, and are stored there once. `bifro_services::blobs` moves and stores them.
 
+use crate::wire;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -18,29 +19,18 @@ pub const BLOB_COPIES_BYTES_MIN: usize = 1 << 20;
 /// The size of the largest MQTT packet.
 const BLOB_BYTES_MAX: u32 = 1 << 28;
 
-/// Names the payload of one publish in the whole cluster. Equal payloads have different ids, so tenants share none.
-#[derive(
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Hash,
-    PartialOrd,
-    Ord,
-    Archive,
-    Serialize,
-    Deserialize,
-    serde::Serialize,
-    serde::Deserialize,
-)]
-pub struct BlobId {
-    /// No other blob has it.
-    pub key: [u64; 2],
-    /// The size of the payload.
-    pub bytes: u32,
-    /// Its CRC-32.
-    pub checksum: u32,
-}
+wire!(
+    /// Names the payload of one publish in the whole cluster. Equal payloads have different ids, so tenants share none.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+    pub struct BlobId {
+        /// No other blob has it.
+        pub key: [u64; 2],
+        /// The size of the payload.
+        pub bytes: u32,
+        /// Its CRC-32.
+        pub checksum: u32,
+    }
+);
 
 impl BlobId {
     /// The size of the encoding.

@@ -210,6 +210,11 @@ pub struct ConnRef {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ReqId(pub u64);
 
+impl ReqId {
+    /// Of a request that nobody waits for.
+    pub const NONE: Self = Self(0);
+}
+
 /// Keyed hash of (tenant, client id): tells publishers apart for No Local and for ordered shared subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PublisherKey(pub u64);

@@ -50,3 +50,4 @@ pub mod time;
 pub mod timing;
 pub mod traffic;
 pub mod version;
+pub mod wire;

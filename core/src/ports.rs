@@ -8,14 +8,16 @@ mod cluster;
 mod inbox;
 mod internal;
 mod matches;
+mod requests;
 
 pub use cluster::{ClusterView, Lead};
 pub use inbox::{
     AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, InboxMessage, InboxOwner, Left,
-    OpenLookup, Origin, Subscribed,
+    OpenLookup, Origin, OwnerRef, Subscribed,
 };
-pub use internal::{ConnectionId, InternalKind, InternalState, StoredPublish};
+pub use internal::{ConnectionId, HandedBack, InternalKind, InternalPublish, InternalState, StoredPublish};
 pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
+pub use requests::{Asker, DictAnswer, InboxAnswer, InboxRequest, InsertAnswer, RetainAnswer, RetainRequest};
 
 use crate::absence::Missed;
 use crate::client::Client;
@@ -26,33 +28,38 @@ use crate::plugin::Authorizer;
 use crate::round::Standing;
 use crate::tenant::TenantName;
 use crate::time::Instant;
+use crate::wire;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// The delivery options of a subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SubOptions {
-    /// Granted QoS: the highest its messages are delivered with.
-    pub qos: QoS,
-    /// Do not deliver the subscriber's own messages [MQTT5-3.8.3-3].
-    pub no_local: bool,
-    /// Keep the retain flag as published [MQTT5-3.3.1-13].
-    pub retain_as_published: bool,
-    /// Subscription Identifier, if the client gave one; 1 to 268,435,455.
-    pub subscription_id: Option<core::num::NonZeroU32>,
-    /// Each delivery must be checked, because the permission covers only a part of the filter.
-    pub check_deliveries: bool,
-}
+wire!(
+    /// The delivery options of a subscription.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct SubOptions {
+        /// Granted QoS: the highest its messages are delivered with.
+        pub qos: QoS,
+        /// Do not deliver the subscriber's own messages [MQTT5-3.8.3-3].
+        pub no_local: bool,
+        /// Keep the retain flag as published [MQTT5-3.3.1-13].
+        pub retain_as_published: bool,
+        /// Subscription Identifier, if the client gave one; 1 to 268,435,455.
+        pub subscription_id: Option<core::num::NonZeroU32>,
+        /// Each delivery must be checked, because the permission covers only a part of the filter.
+        pub check_deliveries: bool,
+    }
+);
 
-/// A `$share` or `$oshare` group a subscription belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct GroupName {
-    /// The ShareName.
-    pub name: Box<str>,
-    /// `$oshare`: the member is chosen by publisher, so that one publisher's messages stay in order.
-    pub ordered: bool,
-}
+wire!(
+    /// A `$share` or `$oshare` group a subscription belongs to.
+    #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+    pub struct GroupName {
+        /// The ShareName.
+        pub name: Box<str>,
+        /// `$oshare`: the member is chosen by publisher, so that one publisher's messages stay in order.
+        pub ordered: bool,
+    }
+);
 
 /// Why a port refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -84,26 +91,33 @@ impl Via {
     }
 }
 
-/// When a retained message must be on the disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flush {
-    /// Before the answer.
-    Awaited,
-    /// Within [`RETAINED_POSTPONED_MAX`](crate::timing::RETAINED_POSTPONED_MAX). The answer says only that lookups
-    /// find the message.
-    Postponed,
-}
+wire!(
+    /// When a retained message must be on the disk.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum Flush {
+        /// Before the answer.
+        #[default]
+        Awaited,
+        /// Within [`RETAINED_POSTPONED_MAX`](crate::timing::RETAINED_POSTPONED_MAX). The answer says only that lookups
+        /// find the message.
+        Postponed,
+    }
+);
 
-/// A message that sets or clears the retained value of its topic.
-#[derive(Clone, Debug)]
-pub struct RetainWrite {
-    /// The message and its publisher.
-    pub retained: RetainedMessage,
-    /// When it must be on the disk.
-    pub flush: Flush,
-    /// See [`StoredPublish::lost_at`]. If the topic has a newer value, the answer is [`PortError::NotOwner`].
-    pub lost_at: Option<Instant>,
-}
+wire!(
+    /// A message that sets or clears the retained value of its topic.
+    #[derive(Clone, Debug)]
+    pub struct RetainWrite {
+        /// The message and its publisher.
+        pub retained: RetainedMessage,
+        /// When it must be on the disk.
+        #[since(V0_6)]
+        pub flush: Flush,
+        /// See [`StoredPublish::lost_at`]. If the topic has a newer value, the answer is [`PortError::NotOwner`].
+        #[since(V0_6)]
+        pub lost_at: Option<Instant>,
+    }
+);
 
 /// A message stream within a link. Order is kept within a lane, but not between lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -390,16 +404,18 @@ pub struct RetainedMessage {
     pub publisher: Client,
 }
 
-/// A cursor for continuing a search for retained messages.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RetainedRest {
-    /// The range that is next.
-    pub range: RangeIdx,
-    /// The first topic in that range that has not been visited.
-    pub topic: Box<str>,
-    /// Messages that may still be found, and their bytes; `u64::MAX` = no limit.
-    pub within: (u64, u64),
-}
+wire!(
+    /// A cursor for continuing a search for retained messages.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct RetainedRest {
+        /// The range that is next.
+        pub range: RangeIdx,
+        /// The first topic in that range that has not been visited.
+        pub topic: Box<str>,
+        /// Messages that may still be found, and their bytes; `u64::MAX` = no limit.
+        pub within: (u64, u64),
+    }
+);
 
 /// What the services must know of the broker around them.
 pub struct Policy {

@@ -1,4 +1,4 @@
-//! Requests and answers about persistent sessions.
+//! The parts of requests and answers about persistent sessions.
 
 use super::{GroupMatch, SubOptions};
 use crate::client::Client;
@@ -6,157 +6,185 @@ use crate::ids::{ConnRef, InboxSeq, RangeIdx, Slot, TenantIdx, keyed_hash};
 use crate::message::{Message, QoS};
 use crate::origins::group_id;
 use crate::time::Instant;
+use crate::wire;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// One queued message of an inbox.
-#[derive(Clone, Debug)]
-pub struct InboxMessage {
-    /// Its sequence number, used to commit it. `None` for QoS 0 messages that were never stored.
-    pub seq: Option<InboxSeq>,
-    /// The message.
-    pub message: Arc<Message>,
-    /// QoS to deliver with: the lower of publish and subscription, the highest over all that matched.
-    pub qos: QoS,
-    /// Retain flag to deliver with.
-    pub retain: bool,
-    /// Ids of all subscriptions that matched, ascending.
-    pub subscription_ids: smallvec::SmallVec<core::num::NonZeroU32, 1>,
-    /// Check the permission again before delivery.
-    pub check_delivery: bool,
-}
+wire!(
+    /// One queued message of an inbox.
+    #[derive(Clone, Debug)]
+    pub struct InboxMessage {
+        /// Its sequence number, used to commit it. `None` for QoS 0 messages that were never stored.
+        pub seq: Option<InboxSeq>,
+        /// The message.
+        pub message: Arc<Message>,
+        /// QoS to deliver with: the lower of publish and subscription, the highest over all that matched.
+        pub qos: QoS,
+        /// Retain flag to deliver with.
+        pub retain: bool,
+        /// Ids of all subscriptions that matched, ascending.
+        pub subscription_ids: smallvec::SmallVec<core::num::NonZeroU32, 1>,
+        /// Check the permission again before delivery.
+        pub check_delivery: bool,
+    }
+);
 
-/// What an inbox hands to the connection that attaches to it.
-#[derive(Clone, Debug, Default)]
-pub struct Attached {
-    /// An earlier session is resumed: Session Present.
-    pub present: bool,
-    /// Another user has a session with the same client id, so this one is stored under
-    /// [`id_of_user`](crate::client::ClientInfo::id_of_user).
-    pub is_apart: bool,
-    /// Location of the inbox, for the caller's later requests.
-    pub inbox: Option<(RangeIdx, Slot)>,
-    /// Fences off earlier owners: every later request carries it.
-    pub epoch: u64,
-    /// The inbox outlives the process. It must store each step of a QoS 2 exchange before the client sees it:
-    /// `note_received`, `release`, `hold`.
-    pub durable: bool,
-    /// Subscriptions of the session: full filter as the client wrote it, and options.
-    pub subscriptions: Vec<(Box<str>, SubOptions)>,
-    /// Packet ids of QoS 2 publishes received but not yet released.
-    pub received_qos2: Vec<u16>,
-    /// Messages that were in flight to the client, in the order they were first sent.
-    pub in_flight: Vec<InFlight>,
-    /// The sequence number of the first message that waits to be pushed, or of the next that will be stored.
-    pub next: InboxSeq,
-    /// The lookups that the last connection has not finished.
-    pub lookups: Vec<OpenLookup>,
-    /// The delayed will of a session that this connection has ended, and its client. The connection publishes it, so
-    /// that it goes before the connection's own messages. Only without storage.
-    pub will: Option<(Client, Arc<Message>)>,
-}
+wire!(
+    /// What an inbox hands to the connection that attaches to it.
+    #[derive(Clone, Debug, Default)]
+    pub struct Attached {
+        /// An earlier session is resumed: Session Present.
+        pub present: bool,
+        /// Another user has a session with the same client id, so this one is stored under
+        /// [`id_of_user`](crate::client::ClientInfo::id_of_user).
+        #[since(V0_6)]
+        pub is_apart: bool,
+        /// Location of the inbox, for the caller's later requests.
+        pub inbox: Option<(RangeIdx, Slot)>,
+        /// Fences off earlier owners: every later request carries it.
+        pub epoch: u64,
+        /// The inbox outlives the process. It must store each step of a QoS 2 exchange before the client sees it:
+        /// `Receive`, `Release`, `Hold`.
+        pub durable: bool,
+        /// Subscriptions of the session: full filter as the client wrote it, and options.
+        pub subscriptions: Vec<(Box<str>, SubOptions)>,
+        /// Packet ids of QoS 2 publishes received but not yet released.
+        pub received_qos2: Vec<u16>,
+        /// Messages that were in flight to the client, in the order they were first sent.
+        pub in_flight: Vec<InFlight>,
+        /// The sequence number of the first message that waits to be pushed, or of the next that will be stored.
+        pub next: InboxSeq,
+        /// The lookups that the last connection has not finished.
+        #[since(V0_6)]
+        pub lookups: Vec<OpenLookup>,
+        /// The delayed will of a session that this connection has ended, and its client. The connection publishes it, so
+        /// that it goes before the connection's own messages. Only without storage.
+        #[since(V0_6)]
+        pub will: Option<(Client, Arc<Message>)>,
+    }
+);
 
-/// A subscription that has not got all its retained messages.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OpenLookup {
-    /// The filter as the client wrote it.
-    pub full: Box<str>,
-    /// Where the next page begins; `None` for the first.
-    pub rest: Option<Box<super::RetainedRest>>,
-    /// The [`Cut::seq`] of the subscription, if it is known.
-    pub cut: Option<InboxSeq>,
-}
+wire!(
+    /// A subscription that has not got all its retained messages.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct OpenLookup {
+        /// The filter as the client wrote it.
+        pub full: Box<str>,
+        /// Where the next page begins; `None` for the first.
+        pub rest: Option<Box<super::RetainedRest>>,
+        /// The [`Cut::seq`] of the subscription, if it is known.
+        pub cut: Option<InboxSeq>,
+    }
+);
 
-/// The answer to `subscribe`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Subscribed {
-    /// The filter was subscribed already.
-    pub existed: bool,
-    /// `None` from a leader of an earlier release.
-    pub cut: Option<Cut>,
-}
+wire!(
+    /// A subscription that is made.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Subscribed {
+        /// The filter was subscribed already.
+        pub existed: bool,
+        /// `None` only from a leader that has not sent it.
+        #[since(V0_6)]
+        pub cut: Option<Cut>,
+    }
+);
 
-/// Where a subscription begins in its session's queue. Its retained messages belong there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cut {
-    /// The messages before this one are older than the subscription, and the others are newer.
-    pub seq: InboxSeq,
-    /// Older messages were still waiting to be pushed. They may expire, be cleared or be lost instead.
-    pub has_backlog: bool,
-    /// Some of them have QoS 0. The inbox may push those early, and without their sequence number.
-    pub has_qos0: bool,
-}
+wire!(
+    /// Where a subscription begins in its session's queue. Its retained messages belong there.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Cut {
+        /// The messages before this one are older than the subscription, and the others are newer.
+        pub seq: InboxSeq,
+        /// Older messages were still waiting to be pushed. They may expire, be cleared or be lost instead.
+        pub has_backlog: bool,
+        /// Some of them have QoS 0. The inbox may push those early, and without their sequence number.
+        pub has_qos0: bool,
+    }
+);
 
-/// A message in flight to a client whose connection went away.
-#[derive(Clone, Debug)]
-pub struct InFlight {
-    /// Packet id it was sent with, and is sent again with [MQTT-4.4.0-1].
-    pub packet_id: core::num::NonZeroU16,
-    /// QoS 2: PUBREC has arrived, PUBREL is what has to be sent again. The message is not needed any more.
-    pub released: bool,
-    /// The message.
-    pub message: InboxMessage,
-}
+wire!(
+    /// A message in flight to a client whose connection went away.
+    #[derive(Clone, Debug)]
+    pub struct InFlight {
+        /// Packet id it was sent with, and is sent again with [MQTT-4.4.0-1].
+        pub packet_id: core::num::NonZeroU16,
+        /// QoS 2: PUBREC has arrived, PUBREL is what has to be sent again. The message is not needed any more.
+        pub released: bool,
+        /// The message.
+        pub message: InboxMessage,
+    }
+);
 
-/// A message that a connection leaves behind.
-#[derive(Clone, Debug)]
-pub enum Left {
-    /// The inbox stores it under this sequence number.
-    Stored(InboxSeq),
-    /// It did not come from the inbox, for example a retained message. The inbox stores it now.
-    Unstored(Box<InboxMessage>),
-}
+wire!(
+    /// A message that a connection leaves behind.
+    #[derive(Clone, Debug)]
+    pub enum Left {
+        /// The inbox stores it under this sequence number.
+        Stored(InboxSeq),
+        /// It did not come from the inbox, for example a retained message. The inbox stores it now.
+        Unstored(Box<InboxMessage>),
+    }
+);
 
-/// The messages that a connection has received from its inbox. A new leader does not push them again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct InHand {
-    /// Pushed, and not acknowledged yet.
-    pub seqs: Vec<InboxSeq>,
-    /// One past the last pushed message. Earlier ones that are not in `seqs` are acknowledged.
-    pub next: InboxSeq,
-}
+wire!(
+    /// The messages that a connection has received from its inbox. A new leader does not push them again.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct InHand {
+        /// Pushed, and not acknowledged yet.
+        pub seqs: Vec<InboxSeq>,
+        /// One past the last pushed message. Earlier ones that are not in `seqs` are acknowledged.
+        pub next: InboxSeq,
+    }
+);
 
-/// The state that a closing connection hands back to its inbox.
-#[derive(Clone, Debug, Default)]
-pub struct DetachState {
-    /// The messages it has received from the inbox.
-    pub in_hand: InHand,
-    /// Packet ids of QoS 2 publishes received but not yet released.
-    pub received_qos2: Vec<u16>,
-    /// In flight to the client, in the order first sent: packet id, PUBREC seen, message.
-    pub in_flight: Vec<(core::num::NonZeroU16, bool, Left)>,
-    /// Retained messages that were not sent yet, in order.
-    pub waiting: Vec<InboxMessage>,
-    /// The lookups of the retained messages behind those. The inbox keeps their progress in memory only.
-    pub lookups: Vec<OpenLookup>,
-    /// Will to publish when its delay is over or the session ends, whichever comes first [MQTT5-3.1.3-9].
-    pub will: Option<(core::time::Duration, Arc<Message>)>,
-    /// Session Expiry Interval from now, in seconds; `u32::MAX` = never [MQTT5-3.1.2.11.2]. 0 ends the session now.
-    pub expiry_s: u32,
-}
+wire!(
+    /// The state that a closing connection hands back to its inbox.
+    #[derive(Clone, Debug, Default)]
+    pub struct DetachState {
+        /// The messages it has received from the inbox.
+        pub in_hand: InHand,
+        /// Packet ids of QoS 2 publishes received but not yet released.
+        pub received_qos2: Vec<u16>,
+        /// In flight to the client, in the order first sent: packet id, PUBREC seen, message.
+        pub in_flight: Vec<(core::num::NonZeroU16, bool, Left)>,
+        /// Retained messages that were not sent yet, in order.
+        pub waiting: Vec<InboxMessage>,
+        /// The lookups of the retained messages behind those. The inbox keeps their progress in memory only.
+        #[since(V0_6)]
+        pub lookups: Vec<OpenLookup>,
+        /// Will to publish when its delay is over or the session ends, whichever comes first [MQTT5-3.1.3-9].
+        pub will: Option<(core::time::Duration, Arc<Message>)>,
+        /// Session Expiry Interval from now, in seconds; `u32::MAX` = never [MQTT5-3.1.2.11.2]. 0 ends the session now.
+        pub expiry_s: u32,
+    }
+);
 
-/// The parameters of an attach request.
-#[derive(Clone, Debug, Default)]
-pub struct AttachTerms {
-    /// Ends the existing session, and begins a new one.
-    pub clean_start: bool,
-    /// The Session Expiry Interval if the process ends before the connection, in seconds; `u32::MAX` = never.
-    pub expiry_s: u32,
-    /// The will to publish if the process ends before the connection.
-    pub will: Option<FutureWill>,
-}
+wire!(
+    /// The parameters of an attach request.
+    #[derive(Clone, Debug, Default)]
+    pub struct AttachTerms {
+        /// Ends the existing session, and begins a new one.
+        pub clean_start: bool,
+        /// The Session Expiry Interval if the process ends before the connection, in seconds; `u32::MAX` = never.
+        pub expiry_s: u32,
+        /// The will to publish if the process ends before the connection.
+        pub will: Option<FutureWill>,
+    }
+);
 
-/// The will of a connection that is still open.
-#[derive(Clone, Debug)]
-pub struct FutureWill {
-    /// From the end of the connection to the publication.
-    pub delay: core::time::Duration,
-    /// From the publication to the message's expiry [MQTT5-3.1.3.2.4].
-    pub expiry: Option<core::time::Duration>,
-    /// What is published.
-    pub message: Arc<Message>,
-}
+wire!(
+    /// The will of a connection that is still open.
+    #[derive(Clone, Debug)]
+    pub struct FutureWill {
+        /// From the end of the connection to the publication.
+        pub delay: core::time::Duration,
+        /// From the publication to the message's expiry [MQTT5-3.1.3.2.4].
+        pub expiry: Option<core::time::Duration>,
+        /// What is published.
+        pub message: Arc<Message>,
+    }
+);
 
 impl FutureWill {
     /// The will of a connection that has ended: when it is due, and what is published then.
@@ -167,22 +195,25 @@ impl FutureWill {
     }
 }
 
-/// A QoS 2 publish, as the inbox of its client knows it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Origin {
-    /// The publisher's inbox.
-    pub inbox: (RangeIdx, Slot),
-    /// From [`Attached::epoch`].
-    pub epoch: u64,
-    /// The publish's packet identifier.
-    pub packet_id: u16,
-    /// Increases with each publish of a connection, from any start. A retry keeps its number.
-    pub nth: u64,
-    /// The shared group that this copy is for ([`group_id`]). 0 for the copy to all other receivers.
-    pub group: u64,
-    /// For a group's copy, the number of the attempt. It comes from the same counter as `nth`.
-    pub attempt: u64,
-}
+wire!(
+    /// A QoS 2 publish, as the inbox of its client knows it.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+    pub struct Origin {
+        /// The publisher's inbox.
+        pub inbox: (RangeIdx, Slot),
+        /// From [`Attached::epoch`].
+        pub epoch: u64,
+        /// The publish's packet identifier.
+        pub packet_id: u16,
+        /// Increases with each publish of a connection, from any start. A retry keeps its number.
+        pub nth: u64,
+        /// The shared group that this copy is for ([`group_id`]). 0 for the copy to all other receivers.
+        #[since(V0_6)]
+        pub group: u64,
+        /// For a group's copy, the number of the attempt. It comes from the same counter as `nth`.
+        pub attempt: u64,
+    }
+);
 
 const NO_HOME: RangeIdx = RangeIdx(u16::MAX);
 
@@ -223,14 +254,28 @@ impl Origin {
     }
 }
 
-/// A process was about to give a publish to one of its connections, for a group; see `note_given`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Given {
-    /// [`Origin::group`].
-    pub group: u64,
-    /// Chosen at random by the process at its start; see [`Node::nonce`](crate::nodes::Node::nonce).
-    pub nonce: u64,
-}
+wire!(
+    /// A process was about to give a publish to one of its connections, for a group; see
+    /// [`InboxRequest::Give`](super::InboxRequest::Give).
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Given {
+        /// [`Origin::group`].
+        pub group: u64,
+        /// Chosen at random by the process at its start; see [`Node::nonce`](crate::nodes::Node::nonce).
+        pub nonce: u64,
+    }
+);
+
+wire!(
+    /// A claim to own an inbox. It is valid while it matches the result of the latest attach.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct OwnerRef {
+        /// The inbox.
+        pub inbox: Slot,
+        /// Epoch of the attach.
+        pub epoch: u64,
+    }
+);
 
 /// The connection that owns an inbox.
 #[derive(Clone, Copy, Debug)]
@@ -245,4 +290,11 @@ pub struct InboxOwner<'a> {
     pub inbox: (RangeIdx, Slot),
     /// From [`Attached::epoch`].
     pub epoch: u64,
+}
+
+impl InboxOwner<'_> {
+    /// What its requests carry.
+    pub const fn claim(&self) -> OwnerRef {
+        OwnerRef { inbox: self.inbox.1, epoch: self.epoch }
+    }
 }

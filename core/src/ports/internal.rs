@@ -1,9 +1,55 @@
 //! Messages that a range publishes itself, and stores until their receivers have them.
 
-use super::Origin;
-use crate::delayed::DelayedId;
-use crate::ids::{InboxSeq, RangeIdx, ShardId, Slot};
+use super::{GroupName, Origin};
+use crate::client::Client;
+use crate::delayed::{DelayedId, DueMessage};
+use crate::ids::{InboxSeq, RangeIdx, ShardId, Slot, TenantIdx};
+use crate::message::Message;
 use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+
+/// What a range wants the driver to publish.
+#[derive(Debug)]
+pub enum InternalPublish {
+    /// A will's delay is over or its session has expired.
+    Will {
+        /// Whose will.
+        client: Client,
+        /// The will.
+        will: Arc<Message>,
+        /// Set if its session keeps it until `finish_internal`.
+        stored: Option<StoredPublish>,
+    },
+    /// A connection has ended without detaching, and a queue wants presence events.
+    Loss {
+        /// Its client.
+        client: Client,
+        /// The connection.
+        connection: ConnectionId,
+        /// Where that fact stays until `finish_internal`.
+        stored: StoredPublish,
+    },
+    /// The session of a group member has ended, and has left a message.
+    HandBack(Box<HandedBack>),
+    /// A delayed message is due. Its range keeps it until `finish_internal`, and its place until `vacate_internal`.
+    Delayed(Box<DueMessage>),
+}
+
+/// A message for another member of a shared group.
+#[derive(Debug)]
+pub struct HandedBack {
+    /// Tenant.
+    pub tenant: TenantIdx,
+    /// The group's filter, without prefix.
+    pub filter: Box<str>,
+    /// The group.
+    pub group: GroupName,
+    /// The message.
+    pub message: Arc<Message>,
+    /// Set if a range keeps it until `finish_internal`.
+    pub stored: Option<StoredPublish>,
+}
 
 /// An internal publish in a session or a schedule of a range on this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +68,7 @@ pub struct StoredPublish {
     pub lost_at: Option<Instant>,
 }
 
-/// What a range has to publish.
+/// Names an internal publish within its session or schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InternalKind {
     /// The will of the connection with this epoch.

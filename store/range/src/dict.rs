@@ -27,27 +27,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, TenantIdx};
+use bifro_core::ports::DictAnswer;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::TAKEOVER_DEADLINE;
 use core::hash::{Hash, Hasher};
 use hashbrown::{Equivalent, HashMap, HashSet};
-
-/// A notification for the shard of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DictEffect {
-    /// The connection owns its client id now.
-    Registered {
-        /// The connection.
-        conn: ConnRef,
-        /// Its request.
-        req: ReqId,
-    },
-    /// The connection must close its session and unregister.
-    Kick {
-        /// The connection.
-        conn: ConnRef,
-    },
-}
 
 /// The owner of a client id. Keep it small: there is one per connection, in a hash table that may be half empty.
 #[derive(Debug)]
@@ -171,7 +155,7 @@ impl OwnerTable {
         client: &Client,
         conn: ConnRef,
         req: ReqId,
-        effects: &mut Vec<DictEffect>,
+        effects: &mut Vec<DictAnswer>,
     ) {
         let client = self.keyed_client(tenant, client);
         let id = client.clone();
@@ -179,11 +163,11 @@ impl OwnerTable {
         let Some(owner) = self.owner(key) else {
             self.owners.insert(Owned { client, tenant, conn });
             self.losses.begin(conn);
-            effects.push(DictEffect::Registered { conn, req });
+            effects.push(DictAnswer::Registered { conn, req });
             return;
         };
         if owner == conn {
-            effects.push(DictEffect::Registered { conn, req });
+            effects.push(DictAnswer::Registered { conn, req });
             return self.repeat_kick(key, conn, effects);
         }
         let waiter = Waiter { client, conn, req };
@@ -199,13 +183,13 @@ impl OwnerTable {
         if takeover.waiting.len() > TAKEOVERS_WAITING_MAX
             && let Some(unserved) = takeover.waiting.pop_front()
         {
-            effects.push(DictEffect::Kick { conn: unserved.conn });
+            effects.push(DictAnswer::Kick { conn: unserved.conn });
         }
     }
 
     /// Registers `conn`, which owned its client id on another node. If the id has an owner or waiters here, they count
     /// as newer and `conn` is kicked. The exception is an uncontested owner from before the node of `conn` was lost.
-    pub fn reregister(&mut self, tenant: TenantIdx, client: &Client, conn: ConnRef, effects: &mut Vec<DictEffect>) {
+    pub fn reregister(&mut self, tenant: TenantIdx, client: &Client, conn: ConnRef, effects: &mut Vec<DictAnswer>) {
         let client = self.keyed_client(tenant, client);
         let key = TenantKeyRef { tenant, name: &client.client_id };
         let owned = Owned { client: client.clone(), tenant, conn };
@@ -216,9 +200,9 @@ impl OwnerTable {
                 self.owners.replace(owned);
                 self.losses.end(owner);
                 self.losses.begin(conn);
-                effects.push(DictEffect::Kick { conn: owner });
+                effects.push(DictAnswer::Kick { conn: owner });
             }
-            Some(_) => effects.push(DictEffect::Kick { conn }),
+            Some(_) => effects.push(DictAnswer::Kick { conn }),
         }
     }
 
@@ -230,7 +214,7 @@ impl OwnerTable {
         client: &Client,
         conn: ConnRef,
         is_outdated: impl Fn(ConnRef) -> bool,
-        effects: &mut Vec<DictEffect>,
+        effects: &mut Vec<DictAnswer>,
     ) {
         let keyed = self.keyed_client(tenant, client);
         let key = TenantKeyRef { tenant, name: &keyed.client_id };
@@ -239,15 +223,15 @@ impl OwnerTable {
         // The owner goes last, so that no outdated waiter follows it.
         for outdated in Vec::from_iter(waiters.chain(self.owner(key)).filter(|&other| is_outdated(other))) {
             self.release(now, key, outdated, effects);
-            effects.extend((outdated != conn).then_some(DictEffect::Kick { conn: outdated }));
+            effects.extend((outdated != conn).then_some(DictAnswer::Kick { conn: outdated }));
         }
         self.reregister(tenant, client, conn, effects);
     }
 
     /// An owner registers again only over a new link. Its kick, if it had one, was lost with the old link.
-    fn repeat_kick(&self, client: TenantKeyRef<'_>, owner: ConnRef, effects: &mut Vec<DictEffect>) {
+    fn repeat_kick(&self, client: TenantKeyRef<'_>, owner: ConnRef, effects: &mut Vec<DictAnswer>) {
         if self.takeovers.contains_key(&client) {
-            effects.push(DictEffect::Kick { conn: owner });
+            effects.push(DictAnswer::Kick { conn: owner });
         }
     }
 
@@ -257,7 +241,7 @@ impl OwnerTable {
     }
 
     /// Removes all connections of a dead node.
-    pub fn remove_node(&mut self, now: Instant, node: NodeIdx, effects: &mut Vec<DictEffect>) {
+    pub fn remove_node(&mut self, now: Instant, node: NodeIdx, effects: &mut Vec<DictAnswer>) {
         self.losses.mark_lost(now, node);
         self.remove_where(now, |conn| conn.node == node, effects);
     }
@@ -269,7 +253,7 @@ impl OwnerTable {
     }
 
     /// Removes connections that will never unregister.
-    pub fn remove_where(&mut self, now: Instant, is_gone: impl Fn(ConnRef) -> bool, effects: &mut Vec<DictEffect>) {
+    pub fn remove_where(&mut self, now: Instant, is_gone: impl Fn(ConnRef) -> bool, effects: &mut Vec<DictAnswer>) {
         for takeover in self.takeovers.values_mut() {
             takeover.waiting.retain(|waiter| !is_gone(waiter.conn));
         }
@@ -289,7 +273,7 @@ impl OwnerTable {
         tenant: TenantIdx,
         client: &ClientInfo,
         conn: ConnRef,
-        effects: &mut Vec<DictEffect>,
+        effects: &mut Vec<DictAnswer>,
     ) {
         self.release(now, TenantKeyRef { tenant, name: &client.client_id }, conn, effects);
         if !self.per_user_keys.is_empty() {
@@ -297,7 +281,7 @@ impl OwnerTable {
         }
     }
 
-    fn release(&mut self, now: Instant, client: TenantKeyRef<'_>, conn: ConnRef, effects: &mut Vec<DictEffect>) {
+    fn release(&mut self, now: Instant, client: TenantKeyRef<'_>, conn: ConnRef, effects: &mut Vec<DictAnswer>) {
         if self.owner(client) == Some(conn) {
             self.promote_waiter(now, client, effects);
         } else if let Some(takeover) = self.takeovers.get_mut(&client) {
@@ -311,7 +295,7 @@ impl OwnerTable {
     }
 
     /// Replaces kicked owners that have not unregistered in time.
-    pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<DictEffect>) {
+    pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<DictAnswer>) {
         self.losses.forget(now);
         while let Some(key) = self.deadlines.pop_due(now) {
             let client = TenantKeyRef { tenant: key.tenant, name: &key.name };
@@ -325,7 +309,7 @@ impl OwnerTable {
     }
 
     /// Makes the oldest waiter the owner, and kicks it in turn if there are more waiters.
-    fn promote_waiter(&mut self, now: Instant, client: TenantKeyRef<'_>, effects: &mut Vec<DictEffect>) {
+    fn promote_waiter(&mut self, now: Instant, client: TenantKeyRef<'_>, effects: &mut Vec<DictAnswer>) {
         if let Some(owner) = self.owners.get(&client) {
             self.losses.end(owner.conn);
         }
@@ -343,7 +327,7 @@ impl OwnerTable {
             return;
         };
         self.losses.begin(next.conn);
-        effects.push(DictEffect::Registered { conn: next.conn, req: next.req });
+        effects.push(DictAnswer::Registered { conn: next.conn, req: next.req });
         self.owners.replace(Owned { client: next.client, tenant: client.tenant, conn: next.conn });
         if !waiting.is_empty() {
             self.begin_takeover(now, client, next.conn, waiting, effects);
@@ -357,13 +341,13 @@ impl OwnerTable {
         client: TenantKeyRef<'_>,
         owner: ConnRef,
         waiting: VecDeque<Waiter>,
-        effects: &mut Vec<DictEffect>,
+        effects: &mut Vec<DictAnswer>,
     ) {
         let (key, deadline) = (client.to_key(), now + TAKEOVER_DEADLINE);
         self.deadlines.set(deadline, key.clone());
         self.takeovers.insert(key, Takeover { deadline, waiting });
         // The server must disconnect the existing client [MQTT-3.1.4-2] [MQTT5-3.1.4-3].
-        effects.push(DictEffect::Kick { conn: owner });
+        effects.push(DictAnswer::Kick { conn: owner });
     }
 
     /// Checks the invariants.

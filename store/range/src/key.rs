@@ -4,6 +4,7 @@ use alloc::sync::Arc;
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::tenant::TenantName;
+use bifro_core::wire;
 use hashbrown::Equivalent;
 
 /// A client id or topic within its tenant, owned.
@@ -52,18 +53,20 @@ pub fn named_client(tenant: TenantName, user: &str, client_id: &str) -> Client {
     })
 }
 
-/// The address for the answer to a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ReplyTo {
-    /// The requester's node.
-    pub node: NodeIdx,
-    /// The requester's shard.
-    pub shard: ShardId,
-    /// The requester's number for the leader announcement that it followed. Every answer and push echoes it.
-    pub announcement: u32,
-    /// The request's id on that shard.
-    pub req: ReqId,
-}
+wire!(
+    /// The address for the answer to a request.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+    pub struct ReplyTo {
+        /// The requester's node.
+        pub node: NodeIdx,
+        /// The requester's shard.
+        pub shard: ShardId,
+        /// The requester's number for the leader announcement that it followed. Every answer and push echoes it.
+        pub announcement: u32,
+        /// The request's id on that shard.
+        pub req: ReqId,
+    }
+);
 
 #[cfg(test)]
 mod tests {

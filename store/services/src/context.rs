@@ -12,6 +12,7 @@ use bifro_core::ports::{Completion, Lane, Out, Policy, RemoteSend, Via};
 use bifro_core::ranges::Placement;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
 use bifro_core::timing::ACK_WAIT;
 use bifro_range::inbox::AckWait;
 use bifro_store::host::Host;
@@ -80,10 +81,27 @@ impl Context {
         self.send_remote_in(message.lane(), via, tenant, message);
     }
 
-    /// For a message that takes different lanes on different occasions. It is dropped if the node is too old for it.
+    /// For a message that takes different lanes on different occasions.
     pub(crate) fn send_remote_in(&mut self, lane: Lane, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
-        if message.needs() <= self.links.version(via.node()) {
-            self.out.out.remote.push(RemoteSend { via, tenant, bytes: message.encode(), lane });
+        self.encode_and_send(None, lane, via, tenant, message);
+    }
+
+    /// For a message that may have times in it, such as the expiry of an application message.
+    pub(crate) fn send_remote_at(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
+        self.encode_and_send(Some(now), message.lane(), via, tenant, message);
+    }
+
+    /// Drops the message if the node is too old for it.
+    fn encode_and_send(
+        &mut self,
+        now: Option<Instant>,
+        lane: Lane,
+        via: Via,
+        tenant: Option<TenantIdx>,
+        message: &Remote,
+    ) {
+        if let Some(bytes) = message.encode(self.links.version(via.node()), now) {
+            self.out.out.remote.push(RemoteSend { via, tenant, bytes, lane });
         }
     }
 

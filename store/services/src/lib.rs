@@ -33,6 +33,7 @@
 
 mod absences;
 mod blobs;
+mod completions;
 mod context;
 mod dict;
 mod dist;

@@ -13,6 +13,7 @@ use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::LINK_LAPSE;
 use bifro_core::version::LinkVersion;
+use bifro_core::wire::{Sink, Source, Wire};
 use litemap::LiteMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,15 @@ impl Peer {
     /// The link from the peer to this shard.
     pub(crate) const fn via(self) -> Via {
         Via::From(self.node, self.shard)
+    }
+}
+
+/// Takes no bytes: it is the shard that sends the request.
+impl Wire for Peer {
+    fn put(&self, _: &mut impl Sink) {}
+
+    fn take(from: &mut impl Source) -> Option<Self> {
+        if let Via::From(node, shard) = from.via() { Some(Self { node, shard }) } else { None }
     }
 }
 

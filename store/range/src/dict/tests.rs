@@ -37,12 +37,12 @@ fn at(millis: u64) -> Instant {
     Instant::from_micros(millis * 1_000)
 }
 
-fn registered(index: u32) -> DictEffect {
-    DictEffect::Registered { conn: conn(index), req: ReqId(u64::from(index)) }
+fn registered(index: u32) -> DictAnswer {
+    DictAnswer::Registered { conn: conn(index), req: ReqId(u64::from(index)) }
 }
 
-fn kicked(index: u32) -> DictEffect {
-    DictEffect::Kick { conn: conn(index) }
+fn kicked(index: u32) -> DictAnswer {
+    DictAnswer::Kick { conn: conn(index) }
 }
 
 #[derive(Default)]
@@ -51,29 +51,29 @@ struct Driven {
 }
 
 impl Driven {
-    fn register(&mut self, millis: u64, index: u32) -> Vec<DictEffect> {
+    fn register(&mut self, millis: u64, index: u32) -> Vec<DictAnswer> {
         self.register_of("ann", millis, index)
     }
 
-    fn register_of(&mut self, user: &str, millis: u64, index: u32) -> Vec<DictEffect> {
+    fn register_of(&mut self, user: &str, millis: u64, index: u32) -> Vec<DictAnswer> {
         let (mut effects, client) = (vec![], client_of(user));
         self.table.register(at(millis), CLIENT.tenant, &client, conn(index), ReqId(u64::from(index)), &mut effects);
         self.table.validate();
         effects
     }
 
-    fn unregister_of(&mut self, user: &str, millis: u64, index: u32) -> Vec<DictEffect> {
+    fn unregister_of(&mut self, user: &str, millis: u64, index: u32) -> Vec<DictAnswer> {
         let mut effects = vec![];
         self.table.unregister(at(millis), CLIENT.tenant, &client_of(user), conn(index), &mut effects);
         self.table.validate();
         effects
     }
 
-    fn unregister(&mut self, millis: u64, index: u32) -> Vec<DictEffect> {
+    fn unregister(&mut self, millis: u64, index: u32) -> Vec<DictAnswer> {
         self.unregister_of("ann", millis, index)
     }
 
-    fn timeout(&mut self, millis: u64) -> Vec<DictEffect> {
+    fn timeout(&mut self, millis: u64) -> Vec<DictAnswer> {
         let mut effects = vec![];
         self.table.handle_timeout(at(millis), &mut effects);
         self.table.validate();
@@ -204,14 +204,14 @@ fn far(index: u32) -> ConnRef {
 
 impl Driven {
     /// Registers a connection that owned its client id on another node.
-    fn reregister(&mut self, conn: ConnRef) -> Vec<DictEffect> {
+    fn reregister(&mut self, conn: ConnRef) -> Vec<DictAnswer> {
         let mut effects = vec![];
         self.table.reregister(CLIENT.tenant, &client(), conn, &mut effects);
         self.table.validate();
         effects
     }
 
-    fn lose(&mut self, millis: u64) -> Vec<DictEffect> {
+    fn lose(&mut self, millis: u64) -> Vec<DictAnswer> {
         let mut effects = vec![];
         self.table.remove_node(at(millis), far(0).node, &mut effects);
         self.table.validate();
@@ -235,12 +235,12 @@ fn a_client_that_has_moved_here_since_a_node_was_lost_stays_here() {
     let mut dict = Driven::default();
     dict.lose(0);
     dict.register(10, 1);
-    assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(2) }]);
+    assert_eq!(dict.reregister(far(2)), [DictAnswer::Kick { conn: far(2) }]);
     let mut dict = Driven::default();
     dict.reregister(far(2));
     dict.register(0, 1);
     assert_eq!(dict.lose(10), [registered(1)], "it has waited for the one that was lost");
-    assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(2) }]);
+    assert_eq!(dict.reregister(far(2)), [DictAnswer::Kick { conn: far(2) }]);
 }
 
 /// This node may have been paused while the others continued. It has declared no node dead, but was out of sync.
@@ -251,7 +251,7 @@ fn a_node_counts_as_lost_anew_only_after_a_full_sync() {
     dict.table.set_synced(at(1), far(0).node, true);
     dict.register(10, 1);
     dict.table.set_synced(at(2_000), far(0).node, false);
-    assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(2) }], "it may be from before the first loss");
+    assert_eq!(dict.reregister(far(2)), [DictAnswer::Kick { conn: far(2) }], "it may be from before the first loss");
     dict.table.set_synced(at(3_000), far(0).node, true);
     dict.table.set_synced(at(20_000), far(0).node, false);
     assert_eq!(dict.reregister(far(3)), [kicked(1)], "it would have been told before");
@@ -262,7 +262,7 @@ fn a_client_that_has_connected_again_on_a_lost_node_keeps_its_new_connection() {
     let mut dict = Driven::default();
     dict.reregister(far(1));
     dict.table.set_synced(at(0), far(0).node, false);
-    assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(1) }]);
+    assert_eq!(dict.reregister(far(2)), [DictAnswer::Kick { conn: far(1) }]);
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn a_loss_is_forgotten_in_time() {
     assert_eq!(dict.table.next_timeout(), Some(forgotten_at));
     assert_eq!(dict.timeout(3_600_000), []);
     assert_eq!(dict.table.next_timeout(), None);
-    assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(2) }]);
+    assert_eq!(dict.reregister(far(2)), [DictAnswer::Kick { conn: far(2) }]);
 }
 
 #[test]

@@ -18,16 +18,19 @@ pub use section::{RouteSection, Routes};
 use alloc::boxed::Box;
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::ports::GroupName;
+use bifro_core::wire;
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 
-/// What a route listens to: a filter without prefix, alone or as a member of a group.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct RouteFilter {
-    /// Filter without share prefix.
-    pub filter: Box<str>,
-    /// Group, if shared.
-    pub group: Option<GroupName>,
-}
+wire!(
+    /// What a route listens to: a filter without prefix, alone or as a member of a group.
+    #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+    pub struct RouteFilter {
+        /// Filter without share prefix.
+        pub filter: Box<str>,
+        /// Group, if shared.
+        pub group: Option<GroupName>,
+    }
+);
 
 impl RouteFilter {
     /// Parses a filter as the client sent it, after the session has validated it. A malformed shared filter is treated

@@ -4,7 +4,7 @@ use super::effect::InboxEffect;
 use super::paging::Fetched;
 use super::queue::{Queued, Stage};
 use super::session::{Inbox, Presence};
-use super::table::{InboxTable, OwnerRef};
+use super::table::InboxTable;
 use crate::key::ReplyTo;
 use crate::limits::REMOVED_PER_STEP_MAX;
 use crate::record::RecordError;
@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use bifro_core::admin::{Scan, SessionKey, SessionOp, SessionOutcome, SessionReport, Slice, Subscription};
 use bifro_core::client::Client;
 use bifro_core::ids::{InboxSeq, Slot};
-use bifro_core::ports::{FutureWill, InboxMessage, PortError};
+use bifro_core::ports::{FutureWill, InboxAnswer, InboxMessage, OwnerRef, PortError};
 use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -62,7 +62,7 @@ impl InboxTable {
     }
 
     /// Applies an operation. Its outcome holds once the changes are durable, and `to` has got an
-    /// [`InboxEffect::Subscribed`] for each subscription.
+    /// [`InboxAnswer::Subscribed`] for each subscription.
     ///
     /// A peek sees only messages in memory here; see [`Self::peek`].
     pub fn administer(
@@ -139,7 +139,7 @@ impl InboxTable {
     /// Ends a session, and tells its owner.
     fn evict(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
         if let Some(Inbox { presence: Presence::Attached(conn, announcement, _), .. }) = self.inboxes.occupant(slot) {
-            effects.push(InboxEffect::Lost { conn: *conn, announcement: *announcement });
+            effects.push(InboxEffect::Tell(*conn, *announcement, InboxAnswer::Lost));
         }
         self.end(now, slot, effects);
     }

@@ -37,6 +37,7 @@ use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::{Message, QoS};
 use bifro_core::overflow::Bounds;
 use bifro_core::pace::{Backlog, Window};
+use bifro_core::ports::InboxAnswer;
 use bifro_core::settings::TenantSettings;
 use bifro_core::sparse::{Empty, Sparse};
 use bifro_core::time::Instant;
@@ -142,7 +143,7 @@ impl InboxTable {
             inbox.write(seq, to, &mut self.accounts, effects);
         }
         inbox.update_accounts(&mut self.accounts);
-        Some(PushedAhead { push: InboxEffect::Push { conn, announcement, messages: vec![message] }, unwritten })
+        Some(PushedAhead { push: InboxEffect::Tell(conn, announcement, InboxAnswer::Push(vec![message])), unwritten })
     }
 
     /// Whether the publisher of this message still waits for the client.

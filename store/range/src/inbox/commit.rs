@@ -9,10 +9,11 @@
 use super::ahead::AckWait;
 use super::effect::InboxEffect;
 use super::session::Inbox;
-use super::table::{InboxTable, OwnerRef};
+use super::table::InboxTable;
 use crate::changes::Changes;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
+use bifro_core::ports::OwnerRef;
 use bifro_core::time::Instant;
 use bifro_core::timing::CHANGES_POSTPONED_MAX;
 

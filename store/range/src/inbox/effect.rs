@@ -6,24 +6,20 @@ use crate::span::{Priority, Span};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::client::Client;
-use bifro_core::delayed::{DelayedOutcome, DueMessage};
+use bifro_core::delayed::DelayedOutcome;
 use bifro_core::event::Event;
-use bifro_core::ids::{ConnRef, InboxSeq, TenantIdx};
-use bifro_core::message::Message;
-use bifro_core::ports::{Attached, ConnectionId, Given, InboxMessage, PortError, Receiver, StoredPublish, Subscribed};
+use bifro_core::ids::{ConnRef, TenantIdx};
+use bifro_core::ports::{Attached, InboxAnswer, InternalPublish, PortError, Receiver};
 
 /// An effect of an [`InboxTable`](super::InboxTable), to be carried out in order.
 #[derive(Debug)]
 pub enum InboxEffect {
-    /// Answer to an attach.
-    Attached {
-        /// The requester.
-        to: ReplyTo,
-        /// The inbox, or why there is none.
-        result: Result<Box<Attached>, PortError>,
-    },
-    /// Like [`InboxEffect::Attached`], but first every range must delete the origins of the publishes in
+    /// Answer a request.
+    Answer(ReplyTo, InboxAnswer),
+    /// Tell a connection that owns a session, or has owned it. The number is the [`ReplyTo::announcement`] of its
+    /// latest attach or reattach.
+    Tell(ConnRef, u32, InboxAnswer),
+    /// Answer with [`InboxAnswer::Attached`], but first every range must delete the origins of the publishes in
     /// [`Attached::received_qos2`]. The previous owner may not have finished that. Pushes must wait, too.
     Resume {
         /// The requester.
@@ -32,46 +28,6 @@ pub enum InboxEffect {
         conn: ConnRef,
         /// The inbox.
         attached: Box<Attached>,
-    },
-    /// Answer to [`InboxTable::forget_origins`](super::InboxTable::forget_origins).
-    OriginsForgotten {
-        /// The requester.
-        to: ReplyTo,
-    },
-    /// Answer to a step of a QoS 2 exchange.
-    Done {
-        /// The requester.
-        to: ReplyTo,
-        /// [`PortError::NotOwner`] if another connection owns the inbox now.
-        result: Result<(), PortError>,
-    },
-    /// Answer to [`InboxTable::inquire`](super::InboxTable::inquire).
-    Found {
-        /// The requester.
-        to: ReplyTo,
-        /// Groups that have the publish.
-        groups: Vec<u64>,
-        /// Processes that were about to give it to a connection without an inbox.
-        given: Vec<Given>,
-    },
-    /// Answer to a detach or discard.
-    Detached {
-        /// The requester.
-        to: ReplyTo,
-    },
-    /// Answer to a subscribe, once the route is there.
-    Subscribed {
-        /// The requester.
-        to: ReplyTo,
-        /// The subscription, or the refusal.
-        result: Result<Subscribed, PortError>,
-    },
-    /// Answer to an unsubscribe.
-    Unsubscribed {
-        /// The requester.
-        to: ReplyTo,
-        /// Whether there was such a subscription.
-        existed: bool,
     },
     /// Answer to an insertion.
     Inserted {
@@ -89,24 +45,6 @@ pub enum InboxEffect {
     CaughtUp {
         /// The requesters.
         to: Vec<ReplyTo>,
-    },
-    /// Messages for the connected owner. The first push after a reattach confirms the ownership, and may be empty.
-    Push {
-        /// The owner.
-        conn: ConnRef,
-        /// From the owner's latest attach or reattach; see [`ReplyTo::announcement`].
-        announcement: u32,
-        /// The messages, in order.
-        messages: Vec<InboxMessage>,
-    },
-    /// Tells the owner which messages it need not wait for. It keeps its order with the pushes.
-    Backlog {
-        /// The owner.
-        conn: ConnRef,
-        /// As in [`InboxEffect::Push`].
-        announcement: u32,
-        /// The messages before this one are pushed, or gone.
-        begins_at: InboxSeq,
     },
     /// Read the records of a span and those that they [refer to](super::referenced_by), and pass them to
     /// [`InboxTable::fetched`](super::InboxTable::fetched). [`Allowance::page`](super::Allowance::page) has the limits.
@@ -135,14 +73,6 @@ pub enum InboxEffect {
         first: Vec<u8>,
         /// The exclusive end key.
         end: Vec<u8>,
-    },
-    /// A connection no longer owns its session, because it is considered lost with its node or was taken over. It must
-    /// close if it is still open.
-    Lost {
-        /// The connection.
-        conn: ConnRef,
-        /// As in [`InboxEffect::Push`].
-        announcement: u32,
     },
     /// Add a route, then call [`InboxTable::route_added`](super::InboxTable::route_added).
     AddRoute {
@@ -173,42 +103,8 @@ pub enum InboxEffect {
         /// Not connected.
         is_away: bool,
     },
-    /// Publish a will on behalf of the client.
-    WillDue {
-        /// The client that set the will.
-        client: Client,
-        /// The will.
-        will: Arc<Message>,
-        /// Set if the session keeps it until [`InboxTable::finish_internal`](super::InboxTable::finish_internal).
-        stored: Option<StoredPublish>,
-    },
-    /// Publish that a connection has ended without detaching.
-    OwnerLost {
-        /// Its client.
-        client: Client,
-        /// The connection.
-        connection: ConnectionId,
-        /// As for a will.
-        stored: StoredPublish,
-    },
-    /// A request that [`InboxTable::admit`](super::InboxTable::admit) has kept waiting is to be repeated.
-    AskAgain {
-        /// The requester.
-        to: ReplyTo,
-    },
-    /// Give a message to another member of its shared group.
-    Redeliver {
-        /// Tenant.
-        tenant: TenantIdx,
-        /// Filter and group.
-        route: Arc<RouteFilter>,
-        /// The message.
-        message: Arc<Message>,
-        /// As for a will.
-        stored: StoredPublish,
-    },
-    /// Publish a delayed message. The table keeps it like a will.
-    DelayedDue(Box<DueMessage>),
+    /// Publish a message, and then call [`InboxTable::finish_internal`](super::InboxTable::finish_internal).
+    Publish(InternalPublish),
     /// Read records, and pass them to [`InboxTable::delayed_read`](super::InboxTable::delayed_read).
     ReadDelayed {
         /// Names the read within its table.

@@ -4,12 +4,12 @@
 use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::session::Inbox;
-use super::table::{InboxTable, OwnerRef};
+use super::table::InboxTable;
 use crate::key::ReplyTo;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
 use bifro_core::origins::Seen;
-use bifro_core::ports::{Given, Origin, PortError};
+use bifro_core::ports::{Given, InboxAnswer, Origin, OwnerRef, PortError};
 use bifro_core::time::Instant;
 
 fn owner_of(origin: &Origin) -> OwnerRef {
@@ -20,7 +20,7 @@ impl InboxTable {
     /// Records PUBREC for a message. From now on, PUBREL is resent instead of the message.
     pub fn hold(&mut self, to: ReplyTo, owner: OwnerRef, seq: InboxSeq, effects: &mut Vec<InboxEffect>) {
         let result = self.step(owner, |inbox, accounts| inbox.hold(seq, accounts));
-        effects.push(InboxEffect::Done { to, result });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Done(result)));
     }
 
     /// Records a QoS 2 publish of the session's client as received, so that duplicates are recognised.
@@ -32,7 +32,7 @@ impl InboxTable {
             }
             inbox.forget_given(origin.packet_id, accounts);
         });
-        effects.push(InboxEffect::Done { to, result });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Done(result)));
     }
 
     /// Records that the process `nonce` is about to deliver this client's publish to a group member without an inbox.
@@ -58,7 +58,7 @@ impl InboxTable {
             }),
             Seen::Before | Seen::Late => Err(PortError::NotOwner),
         };
-        effects.push(InboxEffect::Done { to, result });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Done(result)));
     }
 
     /// PUBREL: the packet identifier is free again.
@@ -69,7 +69,7 @@ impl InboxTable {
                 accounts.delete_received(inbox.slot, origin.packet_id);
             }
         });
-        effects.push(InboxEffect::Done { to, result });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Done(result)));
     }
 
     /// Runs a step of an exchange if `owner` still owns the session. A former owner must not touch its successor's
@@ -105,7 +105,7 @@ impl InboxTable {
             // The exchanges of a newer owner are left alone.
             let _ = self.step(owner_of(&origin), |inbox, accounts| inbox.forget_given(origin.packet_id, accounts));
         }
-        effects.push(InboxEffect::Done { to, result: Ok(()) });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Done(Ok(()))));
     }
 
     /// Reports the groups for whose local members a publish was stored (see
@@ -122,14 +122,13 @@ impl InboxTable {
             given.extend(giver.map(|nonce| Given { group, nonce }));
             giver.is_none()
         });
-        effects.push(InboxEffect::Found { to, groups, given });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Found { groups, given }));
     }
 
-    /// [`Self::forget`] for several origins, on behalf of a waiting attach. Answered by
-    /// [`InboxEffect::OriginsForgotten`].
+    /// [`Self::forget`] for several origins, on behalf of a waiting attach.
     pub fn forget_origins(&mut self, now: Instant, to: ReplyTo, origins: &[Origin], effects: &mut Vec<InboxEffect>) {
         origins.iter().for_each(|origin| self.accounts.forget_origin(now, origin, false));
-        effects.push(InboxEffect::OriginsForgotten { to });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Done(Ok(()))));
     }
 }
 

@@ -9,20 +9,21 @@ use super::accounts::is_kept;
 use super::effect::InboxEffect;
 use super::queue::{Queued, Resident, Stage};
 use super::session::{Inbox, Presence};
-use super::table::{InboxTable, OwnerRef};
+use super::table::InboxTable;
 use crate::limits::{HANDED_BACK_QOS2_MAX, REMOVED_PER_STEP_MAX};
 use crate::span::Priority;
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, TenantIdx};
 use bifro_core::message::QoS;
-use bifro_core::ports::{InternalKind, StoredPublish};
+use bifro_core::ports::{HandedBack, InternalKind, InternalPublish, OwnerRef, StoredPublish};
 use bifro_core::time::Instant;
 
 impl InboxTable {
-    /// See `RangeServices::hand_back`. The messages move to the remains of a session
-    /// that is made for them.
+    /// Removes messages that the client may not read. Those of shared groups move to the remains of a session that is
+    /// made for them.
     pub fn hand_back(&mut self, now: Instant, owner: OwnerRef, seqs: &[InboxSeq], effects: &mut Vec<InboxEffect>) {
         let Some(inbox) = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch) else {
             return;
@@ -121,8 +122,11 @@ impl Inbox {
                 continue;
             };
             let (tenant, stored) = (self.tenant, internal(InternalKind::HandBack(seq), queued.held));
-            for route in shared.iter().cloned() {
-                effects.push(InboxEffect::Redeliver { tenant, route, message: message.message.clone(), stored });
+            for route in shared.iter() {
+                let (filter, message) = (route.filter.clone(), message.message.clone());
+                let Some(group) = route.group.clone() else { continue };
+                let handed_back = HandedBack { tenant, filter, group, message, stored: Some(stored) };
+                effects.push(InboxEffect::Publish(InternalPublish::HandBack(Box::new(handed_back))));
             }
             let is_qos2 = queued.qos == QoS::ExactlyOnce;
             self.queue.hand_out(seq, Stage::Pushed);

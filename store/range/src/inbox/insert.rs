@@ -22,7 +22,7 @@ use bifro_core::origins::Seen;
 use bifro_core::overflow::QueueLimit;
 use bifro_core::pace::Window;
 use bifro_core::plugin::Manner;
-use bifro_core::ports::{InboxMessage, Origin, PortError};
+use bifro_core::ports::{InboxAnswer, InboxMessage, Origin, PortError};
 use bifro_core::queue::Share;
 use bifro_core::round::Standing;
 use bifro_core::settings::TenantSettings;
@@ -296,12 +296,12 @@ impl Inbox {
                 Presence::Attached(conn, announcement, _) if self.passes_qos0(accounts.allowance) => {
                     let oldest = self.queue.evict_oldest_qos0().map(|queued| queued.resident);
                     let Some(oldest) = oldest else {
-                        effects.push(InboxEffect::Push { conn, announcement, messages: vec![inbox_message] });
+                        effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Push(vec![inbox_message])));
                         return;
                     };
                     let Resident { message, .. } = *oldest;
                     let messages = vec![InboxMessage { seq: None, ..message }];
-                    effects.push(InboxEffect::Push { conn, announcement, messages });
+                    effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Push(messages)));
                 }
                 Presence::Detached { .. } if !settings.qos0_queue_offline => return,
                 _ => {}

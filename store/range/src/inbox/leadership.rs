@@ -6,10 +6,10 @@ use super::load::PushHistory;
 use super::pace::release_waiters;
 use super::retired::Retired;
 use super::session::{Inbox, Presence};
-use super::table::{InboxTable, OwnerRef};
+use super::table::InboxTable;
 use alloc::vec::Vec;
 use bifro_core::ids::{ConnRef, NodeIdx, Slot};
-use bifro_core::ports::InHand;
+use bifro_core::ports::{InHand, InboxAnswer, OwnerRef};
 use bifro_core::time::Instant;
 use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
@@ -98,7 +98,7 @@ impl InboxTable {
         let is_replaced = self.waiters.contains_key(&owner.inbox);
         let Some(inbox) = found.filter(|inbox| !is_replaced && matches!(inbox.presence, Presence::Expected { .. }))
         else {
-            effects.push(InboxEffect::Lost { conn, announcement });
+            effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Lost));
             return;
         };
         inbox.queue.restart_silence(now);
@@ -109,9 +109,9 @@ impl InboxTable {
         inbox.pace_backlog(conn, &mut self.accounts);
         let before = effects.len();
         inbox.push(now, &mut self.accounts, effects);
-        if !effects[before..].iter().any(|effect| matches!(effect, InboxEffect::Push { .. })) {
+        if !effects[before..].iter().any(|effect| matches!(effect, InboxEffect::Tell(_, _, InboxAnswer::Push(_)))) {
             // An empty push confirms the ownership.
-            effects.push(InboxEffect::Push { conn, announcement, messages: Vec::new() });
+            effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Push(Vec::new())));
         }
         inbox.update_accounts(&mut self.accounts);
         self.set_deadline(owner.inbox);

@@ -82,7 +82,7 @@ pub use partition_ops::{Pending, Reading};
 pub use queued_record::referenced_by;
 pub use retired::Retired;
 pub use routes::InboxRoute;
-pub use table::{Applicant, InboxTable, OwnerRef, Totals};
+pub use table::{Applicant, InboxTable, Totals};
 pub use will::Arrival;
 
 use bifro_core::message::Message;

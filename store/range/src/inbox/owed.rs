@@ -6,12 +6,12 @@
 use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::session::{Inbox, Presence};
-use super::table::{InboxTable, OwnerRef};
+use super::table::InboxTable;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bifro_core::ids::Slot;
-use bifro_core::ports::OpenLookup;
+use bifro_core::ports::{InboxAnswer, OpenLookup, OwnerRef};
 use bifro_core::time::Instant;
 use bifro_core::timing::CHANGES_POSTPONED_MAX;
 use bifro_mqtt::topic::filter_matches;
@@ -37,7 +37,8 @@ impl InboxTable {
         if let Some(inbox) = self.inboxes.occupant(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch)
             && let Presence::Attached(conn, announcement, _) = inbox.presence
         {
-            effects.push(InboxEffect::Backlog { conn, announcement, begins_at: inbox.queue.first_waiting() });
+            let begins_at = inbox.queue.first_waiting();
+            effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Backlog { begins_at }));
         }
     }
 

@@ -27,6 +27,7 @@ use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::overflow::QueueLimit;
+use bifro_core::ports::InboxAnswer;
 use bifro_core::queue::{
     EntryId, LogKind, PRESENCE_PREFIX, PartitionEntry, PartitionId, Position, Share, Stake, connector_key,
 };
@@ -137,7 +138,7 @@ impl Partition {
 
     /// Lets the reader go on if it waits.
     pub(super) fn wake(&mut self, effects: &mut Vec<InboxEffect>) {
-        effects.extend(self.waiter.take().map(|to| InboxEffect::Done { to, result: Ok(()) }));
+        effects.extend(self.waiter.take().map(|to| InboxEffect::Answer(to, InboxAnswer::Done(Ok(())))));
     }
 
     /// Starts to drop the oldest entries, if that is due.

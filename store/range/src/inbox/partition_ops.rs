@@ -5,7 +5,7 @@ use super::effect::InboxEffect;
 use super::mutation::Mutation;
 use super::partition::{Owner, Partition};
 use super::session::Presence;
-use super::table::{InboxTable, OwnerRef};
+use super::table::InboxTable;
 use crate::key::{ReplyTo, named_client};
 use crate::record::RecordError;
 use crate::span::Pair;
@@ -15,7 +15,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bifro_core::ids::Slot;
 use bifro_core::message::QoS;
-use bifro_core::ports::SubOptions;
+use bifro_core::ports::{InboxAnswer, OwnerRef, SubOptions};
 use bifro_core::queue::{
     Batch, LogKind, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position, QueueSelector, Stake, Terms,
 };
@@ -33,7 +33,7 @@ const OPTIONS: SubOptions = SubOptions {
 /// When and how an operation is answered.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Pending {
-    /// With this outcome, after this many [`InboxEffect::Done`] and [`InboxEffect::Subscribed`].
+    /// With this outcome, after this many [`InboxAnswer::Done`] and [`InboxAnswer::Subscribed`].
     Answers(usize, PartitionOutcome),
     /// By [`InboxTable::chunks_read`], after an [`InboxEffect::ReadChunks`].
     Chunks(Reading),
@@ -51,7 +51,7 @@ pub struct Reading {
 
 /// Answers when all earlier changes are durable.
 fn done(to: ReplyTo, outcome: PartitionOutcome, effects: &mut Vec<InboxEffect>) -> Pending {
-    effects.push(InboxEffect::Done { to, result: Ok(()) });
+    effects.push(InboxEffect::Answer(to, InboxAnswer::Done(Ok(()))));
     Pending::Answers(1, outcome)
 }
 
@@ -208,7 +208,7 @@ impl InboxTable {
         if self.inboxes.occupant(slot).is_some_and(|inbox| inbox.subscriptions.are_all_added()) {
             self.keep_filters(now, to, slot, &terms.filters, effects);
         }
-        effects.push(InboxEffect::Done { to, result: Ok(()) });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Done(Ok(()))));
         Pending::Answers(terms.filters.len() + 1, PartitionOutcome::Done(0))
     }
 

@@ -12,13 +12,13 @@
 
 use super::effect::InboxEffect;
 use super::session::{Inbox, Presence};
-use super::table::{InboxTable, OwnerRef};
+use super::table::InboxTable;
 use crate::changes::Changes;
 use crate::key::ReplyTo;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::message::QoS;
-use bifro_core::ports::{DetachState, InternalKind, StoredPublish};
+use bifro_core::ports::{DetachState, InternalKind, OwnerRef, StoredPublish};
 use bifro_core::time::Instant;
 use bifro_core::timing::CHANGES_POSTPONED_MAX;
 

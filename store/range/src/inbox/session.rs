@@ -23,7 +23,8 @@ use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::Message;
 use bifro_core::overflow::Overflow;
 use bifro_core::ports::{
-    Attached, ConnectionId, FutureWill, Given, InFlight, InHand, InboxMessage, OpenLookup, PortError, Receiver,
+    Attached, ConnectionId, FutureWill, Given, InFlight, InHand, InboxAnswer, InboxMessage, OpenLookup, PortError,
+    Receiver,
 };
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::sparse::{Empty, Sparse};
@@ -371,7 +372,7 @@ impl Inbox {
         self.queue.push(now, self.window(accounts.allowance), &mut messages, &mut expired);
         self.drop_expired(&expired, accounts);
         if !messages.is_empty() {
-            effects.push(InboxEffect::Push { conn, announcement, messages });
+            effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Push(messages)));
         }
         self.prefetch(accounts, effects);
     }
@@ -486,7 +487,7 @@ impl Inbox {
         if let Route::Pending(waiting) = subscription.route {
             for (to, answer) in *waiting {
                 let result = refusal.map_or(Ok(answer), Err);
-                effects.push(InboxEffect::Subscribed { to, result });
+                effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(result)));
             }
         }
     }

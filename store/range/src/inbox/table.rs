@@ -26,22 +26,14 @@ use bifro_core::ids::{ConnRef, InboxSeq, RangeIdx, Slot, TenantIdx, publisher_ke
 use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::pace::Pace;
 use bifro_core::ports::{
-    AttachTerms, Attached, ConnectionId, DetachState, PortError, Receiver, SubOptions, Subscribed,
+    AttachTerms, Attached, ConnectionId, DetachState, InboxAnswer, InternalPublish, OwnerRef, PortError, Receiver,
+    SubOptions, Subscribed,
 };
 use bifro_core::settings::TenantSettings;
 use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use core::time::Duration;
-
-/// A claim to own an inbox. It is valid while it matches the result of the latest attach.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OwnerRef {
-    /// The inbox.
-    pub inbox: Slot,
-    /// Epoch of the attach.
-    pub epoch: u64,
-}
 
 /// A connection that attaches.
 #[derive(Clone, Copy, Debug)]
@@ -171,8 +163,10 @@ impl InboxTable {
         if !keeps_only_a_will && !tenant.quota.acquire(Resource::TotalPersistentSessions, 1) {
             let detail = "no more persistent sessions: the tenant's quota is used up";
             effects.push(InboxEffect::Event(Event::of(EventKind::OutOfTenantResource, Some(client), detail)));
-            effects.extend(will.map(|(client, will)| InboxEffect::WillDue { client, will, stored: None }));
-            effects.push(InboxEffect::Attached { to, result: Err(PortError::QuotaExceeded) });
+            effects.extend(
+                will.map(|(client, will)| InboxEffect::Publish(InternalPublish::Will { client, will, stored: None })),
+            );
+            effects.push(InboxEffect::Answer(to, InboxAnswer::Attached(Err(PortError::QuotaExceeded))));
             return;
         }
         let presence = attached_by(conn, to.announcement, (terms, &tenant.settings), InboxSeq(0));
@@ -182,7 +176,7 @@ impl InboxTable {
         let durable = self.accounts.is_durable();
         let attached =
             Attached { inbox: Some((self.range, slot)), epoch, durable, is_apart, will, ..Attached::default() };
-        effects.push(InboxEffect::Attached { to, result: Ok(Box::new(attached)) });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Attached(Ok(Box::new(attached)))));
     }
 
     /// Adds an empty session with a new epoch. The caller has acquired its quota, and writes its record.
@@ -257,7 +251,7 @@ impl InboxTable {
         {
             // The old owner has not detached, or this request is so late that the client has reconnected. In that case
             // it must reconnect again.
-            effects.push(InboxEffect::Lost { conn: owner, announcement });
+            effects.push(InboxEffect::Tell(owner, announcement, InboxAnswer::Lost));
         }
         if durable && matches!(before, Presence::Attached(..)) {
             // The old owner has not reported its messages in flight. A message must not be resent after its PUBREC.
@@ -274,7 +268,7 @@ impl InboxTable {
         effects.push(if durable && !inbox.activity.received_qos2.is_empty() {
             InboxEffect::Resume { to, conn, attached }
         } else {
-            InboxEffect::Attached { to, result: Ok(attached) }
+            InboxEffect::Answer(to, InboxAnswer::Attached(Ok(attached)))
         });
         inbox.push(now, &mut self.accounts, effects);
         inbox.mark(range, effects);
@@ -301,8 +295,10 @@ impl InboxTable {
             self.end(now, slot, effects);
         }
         effects.push(match will {
-            None => InboxEffect::Detached { to },
-            will => InboxEffect::Attached { to, result: Ok(Box::new(Attached { will, ..Attached::default() })) },
+            None => InboxEffect::Answer(to, InboxAnswer::Detached),
+            will => {
+                InboxEffect::Answer(to, InboxAnswer::Attached(Ok(Box::new(Attached { will, ..Attached::default() }))))
+            }
         });
     }
 
@@ -348,7 +344,9 @@ impl InboxTable {
             // But a durable table has counted the owner as lost, and has published it then.
             None => {
                 let (client, will) = (client.clone(), state.will.filter(|_| !self.accounts.is_durable()));
-                effects.extend(will.map(|(_, will)| InboxEffect::WillDue { client, will, stored: None }));
+                effects.extend(
+                    will.map(|(_, will)| InboxEffect::Publish(InternalPublish::Will { client, will, stored: None })),
+                );
             }
         }
         self.advance_pace(owner.inbox, effects);
@@ -358,7 +356,7 @@ impl InboxTable {
         } else {
             Some(to)
         };
-        effects.extend(answered.map(|to| InboxEffect::Detached { to }));
+        effects.extend(answered.map(|to| InboxEffect::Answer(to, InboxAnswer::Detached)));
     }
 
     /// Adds a subscription, or replaces the options of an existing one. Answered once the route is in place.
@@ -385,7 +383,7 @@ impl InboxTable {
     ) {
         let (range, is_partition) = (self.range, self.partitions.all.contains_key(&owner.inbox));
         let Some(inbox) = self.owned(owner) else {
-            effects.push(InboxEffect::Subscribed { to, result: Err(PortError::NotOwner) });
+            effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(Err(PortError::NotOwner))));
             return;
         };
         // A request that is repeated for a new leader or link comes before the owner says which messages it has.
@@ -396,7 +394,7 @@ impl InboxTable {
             let has_changed = core::mem::replace(&mut subscription.options, options) != options;
             let subscribed = Subscribed { existed: true, cut };
             match &mut subscription.route {
-                Route::Added => effects.push(InboxEffect::Subscribed { to, result: Ok(subscribed) }),
+                Route::Added => effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(Ok(subscribed)))),
                 Route::Pending(waiting) => waiting.push((to, subscribed)),
             }
             if has_changed || wants_retained {
@@ -413,7 +411,7 @@ impl InboxTable {
             let detail = "no more persistent subscriptions: the tenant's quota is used up";
             let event = Event::of(EventKind::OutOfTenantResource, Some(&inbox.client), detail).on(full);
             effects.push(InboxEffect::Event(event));
-            effects.push(InboxEffect::Subscribed { to, result: Err(PortError::QuotaExceeded) });
+            effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(Err(PortError::QuotaExceeded))));
             return;
         }
         match inbox.subscriptions.add(full, route.clone(), options, (to, Subscribed { existed: false, cut })) {
@@ -424,7 +422,7 @@ impl InboxTable {
             }
             Err(refusal) => {
                 inbox.release_subscription(shared);
-                effects.push(InboxEffect::Subscribed { to, result: Err(refusal) });
+                effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(Err(refusal))));
             }
         }
     }
@@ -474,7 +472,7 @@ impl InboxTable {
         if let Some(subscription) = removed {
             self.accounts.delete_subscription(owner.inbox, subscription);
         }
-        effects.push(InboxEffect::Unsubscribed { to, existed: removed.is_some() });
+        effects.push(InboxEffect::Answer(to, InboxAnswer::Unsubscribed { existed: removed.is_some() }));
     }
 
     /// Whether `owner` is from the session's latest attach.
@@ -556,7 +554,8 @@ impl InboxTable {
 }
 
 fn answer(waiting: Waiting, effects: &mut Vec<InboxEffect>) {
-    effects.extend(waiting.into_iter().map(|(to, answer)| InboxEffect::Subscribed { to, result: Ok(answer) }));
+    effects
+        .extend(waiting.into_iter().map(|(to, answer)| InboxEffect::Answer(to, InboxAnswer::Subscribed(Ok(answer)))));
 }
 
 fn attached_by(

@@ -16,7 +16,9 @@ use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::ids::Slot;
 use bifro_core::message::Message;
-use bifro_core::ports::{ConnectionId, InternalKind, InternalState, PortError, StoredPublish};
+use bifro_core::ports::{
+    ConnectionId, InboxAnswer, InternalKind, InternalPublish, InternalState, PortError, StoredPublish,
+};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{ENDING_WAIT_MAX, PRESENCE_WAIT_MAX};
@@ -58,7 +60,7 @@ pub struct Arrival<'a> {
 }
 
 impl InboxTable {
-    /// Returns false if a client must wait for the farewell of its last connection. [`InboxEffect::AskAgain`] follows.
+    /// Returns false if a client must wait for the farewell of its last connection. [`InboxAnswer::AskAgain`] follows.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -95,7 +97,7 @@ impl InboxTable {
         let (to, _) = self.waiters.entry(slot).or_default().arrival.get_or_insert((arrival.to, now));
         let before = core::mem::replace(to, arrival.to);
         if before != arrival.to {
-            effects.push(InboxEffect::Attached { to: before, result: Err(PortError::NotOwner) });
+            effects.push(InboxEffect::Answer(before, InboxAnswer::Attached(Err(PortError::NotOwner))));
         }
         self.fire_and_write(now, slot, effects);
         false
@@ -106,7 +108,7 @@ impl InboxTable {
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         match &mut inbox.presence {
             &mut Presence::Attached(conn, announcement, _) => {
-                effects.push(InboxEffect::Lost { conn, announcement });
+                effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Lost));
                 inbox.lose_owner(deadline, &mut self.accounts, effects);
                 inbox.update_accounts(&mut self.accounts);
                 self.release_pace(slot, effects);
@@ -119,8 +121,8 @@ impl InboxTable {
     /// Answers the requests that wait for a session.
     pub(super) fn wake(&mut self, slot: Slot, effects: &mut Vec<InboxEffect>) {
         let Some(Waiters { arrival, detach }) = self.waiters.remove(&slot) else { return };
-        effects.extend(detach.map(|to| InboxEffect::Detached { to }));
-        effects.extend(arrival.map(|(to, _)| InboxEffect::AskAgain { to }));
+        effects.extend(detach.map(|to| InboxEffect::Answer(to, InboxAnswer::Detached)));
+        effects.extend(arrival.map(|(to, _)| InboxEffect::Answer(to, InboxAnswer::AskAgain)));
     }
 
     /// Takes the connections that wait for a farewell, so that they can ask the next leader.
@@ -222,16 +224,24 @@ impl Inbox {
         let (client, stored) = (self.client.clone(), internal(self.next_internal(), self.activity.farewell.is_begun));
         let Presence::Detached { will, .. } = &mut self.presence else { return };
         if !stored.is_durable {
-            return effects.extend(will.take().map(|(_, will)| InboxEffect::WillDue { client, will, stored: None }));
+            return effects.extend(
+                will.take().map(|(_, will)| InboxEffect::Publish(InternalPublish::Will { client, will, stored: None })),
+            );
         }
         let lost_at = self.activity.absence.is_lost.then_some(self.left_at);
         let farewell = &mut self.activity.to_mut().farewell;
         (farewell.is_sending, farewell.is_begun) = (true, farewell.lost.is_none());
         match (farewell.lost.as_deref(), will) {
-            (Some(&connection), _) => effects.push(InboxEffect::OwnerLost { client, connection, stored }),
+            (Some(&connection), _) => {
+                effects.push(InboxEffect::Publish(InternalPublish::Loss { client, connection, stored }))
+            }
             (None, Some((_, will))) => {
                 let stored = StoredPublish { lost_at, ..stored };
-                effects.push(InboxEffect::WillDue { client, will: will.clone(), stored: Some(stored) });
+                effects.push(InboxEffect::Publish(InternalPublish::Will {
+                    client,
+                    will: will.clone(),
+                    stored: Some(stored),
+                }));
             }
             (None, None) => *farewell = Farewell::NONE,
         }

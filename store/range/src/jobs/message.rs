@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::jobs::{Failure, Fate, Offer};
 use bifro_core::queue::{PartitionEntry, Share};
+use bifro_core::wire::{Sink, Source, Wire};
 
 /// A supervisor, and the way to it. Over a new link it is a new site, because messages may have been lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,6 +119,26 @@ pub enum FromWorker {
         /// The reports.
         reports: Vec<Report>,
     },
+}
+
+impl Wire for ToWorker {
+    fn put(&self, out: &mut impl Sink) {
+        self.encode().put(out);
+    }
+
+    fn take(from: &mut impl Source) -> Option<Self> {
+        Self::decode(from.byte_list()?).ok()
+    }
+}
+
+impl Wire for FromWorker {
+    fn put(&self, out: &mut impl Sink) {
+        self.encode().put(out);
+    }
+
+    fn take(from: &mut impl Source) -> Option<Self> {
+        Self::decode(from.byte_list()?).ok()
+    }
 }
 
 type Decoded<T> = Result<T, RecordError>;

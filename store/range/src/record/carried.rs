@@ -42,15 +42,8 @@ pub(crate) fn to_local_clock(view: MessageView<'_>, sent_at: Instant, now: Insta
     MessageView { expiry_at, ..view }.to_message()
 }
 
-/// Encodes a client, including its tenant's name.
+/// Encodes a client, including its tenant's name and any credentials.
 pub fn encode_client(client: &ClientInfo) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    write_client(&mut Writer::begin(&mut bytes), client);
-    bytes
-}
-
-/// As [`encode_client`], with the credentials, if there are any.
-pub fn encode_login(client: &ClientInfo) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut writer = Writer::begin(&mut bytes);
     write_client(&mut writer, client);

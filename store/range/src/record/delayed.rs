@@ -3,7 +3,7 @@
 //! It travels as an ordinary publish, the *envelope*. So it has the order, the retries and the QoS 2 of any other. The
 //! envelope's topic begins with [`ENVELOPE_PREFIX`], and its sender field has all that a publish lacks.
 
-use super::{Reader, RecordError, Writer, decode_client, encode_login, read_message, write_message};
+use super::{Reader, RecordError, Writer, decode_client, encode_client, read_message, write_message};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -67,7 +67,7 @@ impl DelayEnvelope {
 type Terms = (Client, Instant, Option<Duration>);
 
 fn write_terms(writer: &mut Writer<'_>, client: &ClientInfo, received_at: Instant, lifetime: Option<Duration>) {
-    writer.bytes(&encode_login(client));
+    writer.bytes(&encode_client(client));
     writer.instant(received_at);
     writer.maybe_instant(lifetime.map(|time| Instant::default() + time));
 }

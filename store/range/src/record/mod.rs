@@ -15,7 +15,7 @@ mod tests;
 
 pub use bifro_core::changes::RecordError;
 pub(crate) use carried::to_local_clock;
-pub use carried::{decode_client, decode_message, encode_client, encode_login, encode_message};
+pub use carried::{decode_client, decode_message, encode_client, encode_message};
 pub use delayed::DelayEnvelope;
 pub(crate) use delayed::{read_delayed, write_delayed};
 pub(crate) use stored::{ReadMessage, read_client, read_message, read_view, write_client, write_message, write_view};

@@ -21,18 +21,21 @@ use bifro_core::message::MessageView;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
+use bifro_core::wire;
 
 /// No process ends and starts again in less time.
 const RESTART_MIN: core::time::Duration = core::time::Duration::from_millis(10);
 
-/// Orders the messages of a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version {
-    /// Unix time in microseconds, raised if necessary to exceed the previous version.
-    pub at: u64,
-    /// The node where the message was published. A late will has the complement of that id.
-    pub node: NodeId,
-}
+wire!(
+    /// Orders the messages of a topic.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct Version {
+        /// Unix time in microseconds, raised if necessary to exceed the previous version.
+        pub at: u64,
+        /// The node where the message was published. A late will has the complement of that id.
+        pub node: NodeId,
+    }
+);
 
 impl Version {
     /// Older than all others.

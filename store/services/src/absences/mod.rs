@@ -12,6 +12,7 @@ mod copies;
 pub(crate) use copies::Copies;
 
 use super::context::Context;
+use super::dist::FromExporter;
 use super::links::NodeList;
 use super::wire::Remote;
 use bifro_core::absence::{Missed, Names, client_name};
@@ -21,21 +22,23 @@ use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::timing::ROUTE_LEASE_OVER;
+use bifro_core::wire;
 use litemap::LiteMap;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A [`Note`] on the wire. Times are microseconds by the sender's clock.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
-    pub(crate) sent_at: u64,
-    pub(crate) filters: Option<Vec<u64>>,
-    pub(crate) missed_at: u64,
-    pub(crate) clients: Option<Vec<u64>>,
-    pub(crate) passed_until: Option<u64>,
-}
+wire!(
+    /// A [`Note`] on the wire. Times are microseconds by the sender's clock.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(crate) struct Report {
+        pub(crate) sent_at: u64,
+        pub(crate) filters: Option<Vec<u64>>,
+        pub(crate) missed_at: u64,
+        pub(crate) clients: Option<Vec<u64>>,
+        pub(crate) passed_until: Option<u64>,
+    }
+);
 
 /// A report on its way to all shards of the node that was absent.
 #[derive(Clone, Debug)]
@@ -146,7 +149,7 @@ impl Absences {
             clients: note.clients.list(),
             passed_until: note.passed_until.map(Instant::as_micros),
         };
-        cx.send_remote(Via::To(node), None, &Remote::Missed(report));
+        cx.send_remote(Via::To(node), None, &Remote::FromExporter(FromExporter::Missed(report)));
     }
 
     pub(crate) fn confirm(&mut self, node: NodeIdx) {

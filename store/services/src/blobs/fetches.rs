@@ -4,7 +4,7 @@
 //! blob, goes silent or loses its link, the next node is asked. The fetch fails when all live nodes have denied it.
 
 use super::Context;
-use super::message::RemoteBlob;
+use super::message::BlobRequest;
 use crate::wire::Remote;
 use bifro_core::blob::{BlobBytes, BlobId};
 use bifro_core::ids::{NodeId, NodeIdx, PublisherKey, keyed_hash};
@@ -175,8 +175,8 @@ impl Fetches {
                 } else {
                     source.queue.put_back(turn, (turn, id))
                 }
-                let read = RemoteBlob::Read { token, id, offset: offset as u32, bytes: bytes as u32 };
-                cx.send_remote(Via::To(node), None, &Remote::Blob(read));
+                let read = BlobRequest::Read { token, id, offset: offset as u32, bytes: bytes as u32 };
+                cx.send_remote(Via::To(node), None, &Remote::BlobRequest(read));
             }
         }
     }

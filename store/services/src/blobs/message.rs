@@ -4,8 +4,8 @@ use bifro_core::admin::Reply;
 use bifro_core::blob::{Blob, BlobBytes, BlobId};
 use bifro_core::ids::{NodeId, PublisherKey, RangeId, ReqId};
 use bifro_core::ports::Via;
+use bifro_core::wire;
 use bifro_store::blobs::Marks;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// A message between the blob services of two shards.
@@ -36,12 +36,14 @@ pub struct Want {
     pub(crate) waiter: Waiter,
 }
 
-/// Where a blob is needed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Need {
-    Memory,
-    Disk,
-}
+wire!(
+    /// Where a blob is needed.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum Need {
+        Memory,
+        Disk,
+    }
+);
 
 /// Who waits for a blob. It comes back with the answer, so the sender keeps no state.
 #[derive(Debug)]
@@ -54,7 +56,7 @@ pub enum Waiter {
     Offer { via: Via, token: u64, publisher: PublisherKey },
     /// Another node reads a piece of it.
     Piece { via: Via, token: u64, offset: u32, bytes: u32 },
-    /// A replica, by [`BlobRequest`](bifro_store::host::BlobRequest).
+    /// A replica, by a [request of its host](bifro_store::host::BlobRequest).
     Replica { range: RangeId, token: u64 },
     /// A chunk that an operation on a partition has read.
     Chunk { operation: u32, at: usize },
@@ -85,34 +87,26 @@ impl Outcome {
     }
 }
 
-/// A message between the blob services of two nodes. An answer takes the link of its request, and repeats its token.
-/// The variant order is part of the format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum RemoteBlob {
-    /// The sender keeps the blob until `Taken`. The receiver fetches it, unless it has it.
-    Offer {
-        token: u64,
-        id: BlobId,
-        need: Need,
-        publisher: u64,
-    },
-    /// The sender has the blob where it is needed, or has given up.
-    Taken {
-        token: u64,
-    },
-    /// Answered by `Piece` or `Absent`.
-    Read {
-        token: u64,
-        id: BlobId,
-        offset: u32,
-        bytes: u32,
-    },
-    Piece {
-        token: u64,
-        #[serde(with = "serde_bytes")]
-        bytes: Vec<u8>,
-    },
-    Absent {
-        token: u64,
-    },
-}
+wire!(
+    /// A request to the blob service of another node.
+    #[derive(Clone, Copy, Debug)]
+    pub(crate) enum BlobRequest {
+        /// The sender keeps the blob until `Taken`. The receiver fetches it, unless it has it.
+        Offer { token: u64, id: BlobId, need: Need, publisher: PublisherKey },
+        /// Answered by `Piece` or `Absent`.
+        Read { token: u64, id: BlobId, offset: u32, bytes: u32 },
+    }
+);
+
+wire!(
+    /// The answer to a [`BlobRequest`]. It repeats the token.
+    #[derive(Debug)]
+    pub(crate) enum BlobAnswer {
+        /// The sender has the blob where it is needed, or has given up.
+        Taken { token: u64 },
+        /// The bytes that were asked for.
+        Piece { token: u64, bytes: Vec<u8> },
+        /// The sender lacks the blob.
+        Absent { token: u64 },
+    }
+);

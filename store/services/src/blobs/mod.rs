@@ -22,17 +22,17 @@ mod keeper;
 mod message;
 mod offers;
 
-pub(crate) use message::{BlobMessage, Need, Outcome, RemoteBlob, Waiter};
+pub(crate) use message::{BlobAnswer, BlobMessage, BlobRequest, Need, Outcome, Waiter};
 
 use super::context::Context;
 use super::wire::Remote;
 use bifro_core::blob::{BLOB_COPIES_BYTES_MIN, Blob, BlobId};
-use bifro_core::ids::{NodeId, PublisherKey, ShardId, keyed_hash};
+use bifro_core::ids::{NodeId, NodeIdx, ShardId, keyed_hash};
 use bifro_core::message::Message;
 use bifro_core::ports::{Completion, Via};
 use bifro_core::time::{Instant, earlier};
 use bifro_store::blobs::Done;
-use bifro_store::host::BlobRequest;
+use bifro_store::host;
 use message::Want;
 use std::sync::Arc;
 
@@ -105,14 +105,14 @@ impl BlobService {
             }
             (Waiter::Staging(req), _) => self.offers.count_answer(cx, req),
             (Waiter::Offer { via, token, .. }, _) => {
-                cx.send_remote(via, None, &Remote::Blob(RemoteBlob::Taken { token }))
+                cx.send_remote(via, None, &Remote::BlobAnswer(BlobAnswer::Taken { token }))
             }
             (Waiter::Piece { via, token, offset, bytes }, _) => {
-                let answer = outcome.into_bytes().map_or(RemoteBlob::Absent { token }, |blob| RemoteBlob::Piece {
+                let answer = outcome.into_bytes().map_or(BlobAnswer::Absent { token }, |blob| BlobAnswer::Piece {
                     token,
                     bytes: blob[offset as usize..][..bytes as usize].to_vec(),
                 });
-                cx.send_remote(via, None, &Remote::Blob(answer));
+                cx.send_remote(via, None, &Remote::BlobAnswer(answer));
             }
             (Waiter::Replica { range, token }, Some(host)) if outcome == Outcome::Failed => {
                 host.blob_failed(now, range, token)
@@ -126,39 +126,37 @@ impl BlobService {
         }
     }
 
-    /// Returns false if the message is invalid.
-    pub(crate) fn receive_remote(&mut self, cx: &mut Context, now: Instant, via: Via, message: RemoteBlob) -> bool {
-        let node = via.node();
-        let is_valid = match message {
-            RemoteBlob::Offer { id, .. } | RemoteBlob::Read { id, .. } if !id.is_valid() => false,
-            RemoteBlob::Offer { token, need: Need::Disk, .. } if cx.is_short_of_space() => {
-                cx.send_remote(via, None, &Remote::Blob(RemoteBlob::Taken { token }));
-                true
+    /// Returns false if the request is invalid.
+    pub(crate) fn receive_request(&mut self, cx: &mut Context, now: Instant, via: Via, request: BlobRequest) -> bool {
+        match request {
+            BlobRequest::Offer { id, .. } | BlobRequest::Read { id, .. } if !id.is_valid() => return false,
+            BlobRequest::Offer { token, need: Need::Disk, .. } if cx.is_short_of_space() => {
+                cx.send_remote(via, None, &Remote::BlobAnswer(BlobAnswer::Taken { token }));
             }
-            RemoteBlob::Offer { token, id, need, publisher } => {
-                let source = cx.links.nodes().get(node).map(|node| node.id);
-                want(
-                    cx,
-                    Blob::pending(id),
-                    need,
-                    source,
-                    Waiter::Offer { via, token, publisher: PublisherKey(publisher) },
-                );
-                true
+            BlobRequest::Offer { token, id, need, publisher } => {
+                let source = cx.links.nodes().get(via.node()).map(|node| node.id);
+                want(cx, Blob::pending(id), need, source, Waiter::Offer { via, token, publisher });
             }
-            RemoteBlob::Taken { token } => {
+            BlobRequest::Read { token, id, offset, bytes } => {
+                if offset.saturating_add(bytes) > id.bytes || bytes as usize > fetches::PIECE_BYTES_MAX {
+                    return false;
+                }
+                want(cx, Blob::pending(id), Need::Memory, None, Waiter::Piece { via, token, offset, bytes });
+            }
+        }
+        self.keeper.drive(cx, now);
+        true
+    }
+
+    /// Returns false if the answer is invalid.
+    pub(crate) fn receive_answer(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, answer: BlobAnswer) -> bool {
+        let is_valid = match answer {
+            BlobAnswer::Taken { token } => {
                 self.offers.handle_taken(cx, token);
                 true
             }
-            RemoteBlob::Read { token, id, offset, bytes } => {
-                let is_inside = offset.saturating_add(bytes) <= id.bytes && bytes as usize <= fetches::PIECE_BYTES_MAX;
-                if is_inside {
-                    want(cx, Blob::pending(id), Need::Memory, None, Waiter::Piece { via, token, offset, bytes });
-                }
-                is_inside
-            }
-            RemoteBlob::Piece { token, bytes } => self.keeper.fetches.receive(cx, now, node, token, Some(&bytes)),
-            RemoteBlob::Absent { token } => self.keeper.fetches.receive(cx, now, node, token, None),
+            BlobAnswer::Piece { token, bytes } => self.keeper.fetches.receive(cx, now, node, token, Some(&bytes)),
+            BlobAnswer::Absent { token } => self.keeper.fetches.receive(cx, now, node, token, None),
         };
         self.keeper.drive(cx, now);
         is_valid
@@ -188,7 +186,7 @@ impl BlobService {
         let Some(host) = &mut cx.host else { return false };
         let (requests, marks) = (host.take_blob_requests(), host.continue_marking());
         let has_any = !requests.is_empty() || marks.is_some();
-        for BlobRequest { range, token, blob, leader } in requests {
+        for host::BlobRequest { range, token, blob, leader } in requests {
             want(cx, blob, Need::Disk, leader, Waiter::Replica { range, token });
         }
         marks.into_iter().for_each(|marks| cx.out.send(COLLECTOR, BlobMessage::Marked(marks.map(Box::new))));

@@ -10,7 +10,7 @@
 //!
 //! A *handover* lets a node that is being drained learn when the others have the blobs of its retained messages.
 
-use super::message::{Need, RemoteBlob, Waiter};
+use super::message::{BlobRequest, Need, Waiter};
 use super::{Context, want};
 use crate::wire::Remote;
 use bifro_core::blob::{Blob, BlobId};
@@ -118,8 +118,8 @@ impl Offers {
             waiting.contains(&staging.publisher)
         });
         for Staging { id, publisher, holders, .. } in self.stagings.values() {
-            let offer = RemoteBlob::Offer { token: REMINDER, id: *id, need: Need::Disk, publisher: publisher.0 };
-            holders.iter().for_each(|via| cx.send_remote(*via, None, &Remote::Blob(offer.clone())));
+            let offer = BlobRequest::Offer { token: REMINDER, id: *id, need: Need::Disk, publisher: *publisher };
+            holders.iter().for_each(|via| cx.send_remote(*via, None, &Remote::BlobRequest(offer)));
         }
     }
 
@@ -152,7 +152,7 @@ impl Offers {
         self.last_token += 1;
         let (token, id) = (self.last_token, offer.blob.id());
         let need = if offer.purpose == Purpose::Loan { Need::Memory } else { Need::Disk };
-        cx.send_remote(offer.via, None, &Remote::Blob(RemoteBlob::Offer { token, id, need, publisher: publisher.0 }));
+        cx.send_remote(offer.via, None, &Remote::BlobRequest(BlobRequest::Offer { token, id, need, publisher }));
         if offer.purpose != Purpose::Handover {
             let count = self.counts.entry(id).or_default();
             self.bytes += if *count == 0 { id.bytes.into() } else { 0 };

@@ -10,6 +10,7 @@
 
 mod registrations;
 
+use super::completions;
 use super::context::Context;
 use super::leases::SyncState;
 use super::links::Peer;
@@ -17,12 +18,14 @@ use super::wire::Remote;
 use bifro_core::admin::{ConnectionPlace, SessionKey};
 use bifro_core::client::{Client, split_id};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
-use bifro_core::ports::{Completion, Via};
+use bifro_core::ports::{DictAnswer, Via};
 use bifro_core::settings::SessionOwner;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_core::timing::{CLIENT_IDS_SYNCED_AFTER, STALE_INPUT_READ_WITHIN};
-use bifro_range::dict::{DictEffect, OwnerTable};
+use bifro_core::wire;
+use bifro_core::wire::{Sink, Source, Wire};
+use bifro_range::dict::OwnerTable;
 use bifro_range::named_client;
 use hashbrown::{HashMap, HashSet};
 use litemap::LiteMap;
@@ -30,28 +33,67 @@ use registrations::Registration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+wire!(
+    /// A request to the shard that manages a client id, on this node or on another one.
+    #[derive(Clone, Debug)]
+    pub enum DictRequest {
+        /// Requests ownership of the client id for `conn`. Answered by [`DictAnswer::Registered`].
+        ///
+        /// `req` is `None` if `conn` already owns the id and only repeats its registration, for example because the
+        /// responsible node has changed. Such a request is not confirmed.
+        Register { req: Option<ReqId>, conn: ConnRef, tenant: TenantIdx, client: Claimant },
+        /// Releases the client id that `conn` owns or waits for.
+        Unregister { conn: ConnRef, tenant: TenantIdx, client: Claimant },
+        /// For all shards: the peer has repeated all its registrations over its link, except those of its `kicked`
+        /// connections.
+        Synced { peer: Peer, kicked: Arc<[ConnRef]> },
+    }
+);
+
+impl DictRequest {
+    /// Sends it to the shards of this node that it is for.
+    pub(crate) fn send(self, cx: &mut Context) {
+        match &self {
+            Self::Register { tenant, client, .. } | Self::Unregister { tenant, client, .. } => {
+                if let Some(tenant) = cx.tenants.get(*tenant) {
+                    cx.out.send_to_range(cx.layout.range_of(tenant, &client.0.client_id), DictMessage::Request(self));
+                }
+            }
+            Self::Synced { .. } => cx.out.broadcast(DictMessage::Request(self)),
+        }
+    }
+}
+
+/// A client, of which the dict reads only the tenant, the user and the client id. So nothing else travels.
+#[derive(Clone, Debug)]
+pub struct Claimant(pub(crate) Client);
+
+impl Wire for Claimant {
+    fn put(&self, out: &mut impl Sink) {
+        self.0.id_of_user().put(out);
+    }
+
+    fn take(from: &mut impl Source) -> Option<Self> {
+        let tenant = from.tenant_name().map_or_else(|| "".into(), Clone::clone);
+        let id = str::from_utf8(from.byte_list()?).ok()?;
+        let (client_id, user) = split_id(id).unwrap_or((id, ""));
+        Some(Self(named_client(tenant, user, client_id)))
+    }
+}
+
 /// A message between the session dicts of two shards.
 #[derive(Clone, Debug)]
 pub enum DictMessage {
-    /// Requests ownership of the client id for `conn`. Answered by `Registered`.
-    ///
-    /// `req` is `None` if `conn` already owns the id and only repeats its registration, for example because the
-    /// responsible node has changed. Such a request is not confirmed.
-    Register { req: Option<ReqId>, conn: ConnRef, tenant: TenantIdx, client: Client },
-    /// Releases the client id that `conn` owns or waits for.
-    Unregister { conn: ConnRef, tenant: TenantIdx, client: Client },
-    /// Confirms that `conn` owns its client id.
-    ///
-    /// Sent to the shard of `conn`. If `conn` is on another node, it is sent to the local shard that holds the link
-    /// from there, which forwards it.
-    Registered { conn: ConnRef, req: ReqId },
-    /// Requests that `conn` close, because another connection takes over its client id. Routed like `Registered`.
-    Kick { conn: ConnRef },
+    Request(DictRequest),
+    /// Goes to the shard of its connection. If that is on another node, it goes to the shard here where the link from
+    /// there arrives, which forwards it.
+    Answer(DictAnswer),
     /// A link from `peer` has come up or gone down. The shard where it arrives broadcasts this before it
     /// forwards a request from the link, so every request can be answered.
-    Link { peer: Peer, is_up: bool },
-    /// The peer has repeated all its registrations over that link, except those of its `kicked` connections.
-    Synced { peer: Peer, kicked: Arc<[ConnRef]> },
+    Link {
+        peer: Peer,
+        is_up: bool,
+    },
 }
 
 /// A link from a peer. Unregistrations may have been lost before it came up.
@@ -113,69 +155,65 @@ impl DictService {
     }
 
     pub(crate) fn handle(&mut self, cx: &mut Context, now: Instant, message: DictMessage) {
-        let mut effects = Vec::new();
         match message {
-            DictMessage::Register { req: Some(req), conn, tenant, client } => {
-                self.confirm(conn);
-                self.owners.register(now, tenant, &client, conn, req, &mut effects);
-                self.note_current(now, conn);
-            }
-            DictMessage::Register { req: None, conn, tenant, client } => {
-                self.confirm(conn);
-                match self
-                    .returned
-                    .as_ref()
-                    .filter(|it| it.new_links.contains(&Peer { node: conn.node, shard: conn.shard }))
-                {
-                    Some(it) => self.owners.supersede(
-                        now,
-                        tenant,
-                        &client,
-                        conn,
-                        |other| !it.current.contains(&other),
-                        &mut effects,
-                    ),
-                    None => self.owners.reregister(tenant, &client, conn, &mut effects),
-                }
-                self.note_current(now, conn);
-            }
-            DictMessage::Unregister { conn, tenant, client } => {
-                self.owners.unregister(now, tenant, &client, conn, &mut effects);
-            }
-            DictMessage::Registered { conn, req } if conn.node == NodeIdx::HERE => {
-                self.mark_registered(conn.slot, req);
-                cx.out.complete(Completion::Registered { req });
-            }
-            DictMessage::Kick { conn } if conn.node == NodeIdx::HERE => {
-                self.mark_kicked(conn.slot);
-                cx.out.complete(Completion::Kick { conn });
-            }
-            DictMessage::Registered { conn, req } => {
-                let answer = Remote::Registered { conn: conn.into(), req: req.0 };
-                cx.send_remote(Via::From(conn.node, conn.shard), None, &answer);
-            }
-            DictMessage::Kick { conn } => {
-                cx.send_remote(Via::From(conn.node, conn.shard), None, &Remote::Kick { conn: conn.into() });
-            }
+            DictMessage::Request(request) => self.execute(cx, now, request),
+            DictMessage::Answer(answer) => self.deliver(cx, answer),
             DictMessage::Link { peer, is_up: true } => {
                 let doubted = self.owners.conns().filter(|conn| (conn.node, conn.shard) == (peer.node, peer.shard));
                 self.links.insert(peer, Link { doubted: doubted.collect() });
-                self.returned.iter_mut().for_each(|it| _ = it.new_links.insert(peer));
+                if let Some(returned) = &mut self.returned {
+                    returned.new_links.insert(peer);
+                }
             }
             DictMessage::Link { peer, is_up: false } => {
                 if self.links.remove(&peer).is_some() {
                     self.release_if_gone(cx, now, peer.node);
                 }
             }
-            DictMessage::Synced { peer, kicked } => {
+        }
+    }
+
+    fn execute(&mut self, cx: &mut Context, now: Instant, request: DictRequest) {
+        let mut answers = Vec::new();
+        match request {
+            DictRequest::Register { req, conn, tenant, client: Claimant(client) } => {
+                self.confirm(conn);
+                let peer = Peer { node: conn.node, shard: conn.shard };
+                match (req, &self.returned) {
+                    (Some(req), _) => self.owners.register(now, tenant, &client, conn, req, &mut answers),
+                    (None, Some(returned)) if returned.new_links.contains(&peer) => {
+                        let is_outdated = |other| !returned.current.contains(&other);
+                        self.owners.supersede(now, tenant, &client, conn, is_outdated, &mut answers);
+                    }
+                    (None, _) => self.owners.reregister(tenant, &client, conn, &mut answers),
+                }
+                self.note_current(now, conn);
+            }
+            DictRequest::Unregister { conn, tenant, client: Claimant(client) } => {
+                self.owners.unregister(now, tenant, &client, conn, &mut answers);
+            }
+            DictRequest::Synced { peer, kicked } => {
                 kicked.iter().for_each(|&conn| self.confirm(conn));
                 // The peer has not registered these again.
                 if let Some(gone) = self.links.get_mut(&peer).map(|link| std::mem::take(&mut link.doubted)) {
-                    self.owners.remove_where(now, |conn| gone.contains(&conn), &mut effects);
+                    self.owners.remove_where(now, |conn| gone.contains(&conn), &mut answers);
                 }
             }
         }
-        self.send_effects(cx, effects);
+        self.send_answers(cx, answers);
+    }
+
+    /// Gives an answer to the driver, or forwards it to the node of its connection.
+    fn deliver(&mut self, cx: &mut Context, answer: DictAnswer) {
+        let ConnRef { node, shard, slot } = answer.conn();
+        if node != NodeIdx::HERE {
+            return cx.send_remote(Via::From(node, shard), None, &Remote::DictAnswer(answer));
+        }
+        match answer {
+            DictAnswer::Registered { req, .. } => self.mark_registered(slot, req),
+            DictAnswer::Kick { .. } => self.mark_kicked(slot),
+        }
+        cx.out.complete(completions::dict(answer));
     }
 
     pub(crate) fn handle_pause(&mut self, now: Instant) {
@@ -194,12 +232,9 @@ impl DictService {
         }
     }
 
-    fn send_effects(&self, cx: &mut Context, effects: Vec<DictEffect>) {
-        for effect in effects {
-            let (conn, message) = match effect {
-                DictEffect::Registered { conn, req } => (conn, DictMessage::Registered { conn, req }),
-                DictEffect::Kick { conn } => (conn, DictMessage::Kick { conn }),
-            };
+    fn send_answers(&self, cx: &mut Context, answers: Vec<DictAnswer>) {
+        for answer in answers {
+            let (conn, message) = (answer.conn(), DictMessage::Answer(answer));
             if conn.node == NodeIdx::HERE {
                 cx.out.send(conn.shard, message);
                 continue;
@@ -218,10 +253,10 @@ impl DictService {
     }
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
-        let mut effects = Vec::new();
+        let mut answers = Vec::new();
         self.returned.take_if(|it| it.until() <= now);
-        self.owners.handle_timeout(now, &mut effects);
-        self.send_effects(cx, effects);
+        self.owners.handle_timeout(now, &mut answers);
+        self.send_answers(cx, answers);
     }
 
     /// A node has died or left, and its links to this shard have ended.
@@ -239,9 +274,9 @@ impl DictService {
         if cx.links.nodes().get(node).is_some() || self.links.keys().any(|peer| peer.node == node) {
             return;
         }
-        let mut effects = Vec::new();
-        self.owners.remove_node(now, node, &mut effects);
-        self.send_effects(cx, effects);
+        let mut answers = Vec::new();
+        self.owners.remove_node(now, node, &mut answers);
+        self.send_answers(cx, answers);
     }
 
     /// Records whether `node` is synced. An expired lease is ignored: the link is still up, so no registration was
@@ -263,59 +298,17 @@ impl DictService {
     }
 }
 
-/// Forwards a message from another node to the local shard that handles it. Returns false if the message is invalid.
-pub(crate) fn receive_remote(cx: &mut Context, via: Via, tenant: Option<TenantIdx>, message: Remote) -> bool {
-    match (via, tenant, message) {
-        (Via::From(node, _), Some(tenant), Remote::Register { req, conn, client_id }) => {
-            let (req, conn, client) = (req.map(ReqId), conn.of(node), remote_client(cx, tenant, &client_id));
-            send_to_table(cx, tenant, client, |client| DictMessage::Register { req, conn, tenant, client });
-            true
-        }
-        (Via::From(node, _), Some(tenant), Remote::Unregister { conn, client_id }) => {
-            let (conn, client) = (conn.of(node), remote_client(cx, tenant, &client_id));
-            send_to_table(cx, tenant, client, |client| DictMessage::Unregister { conn, tenant, client });
-            true
-        }
-        (Via::From(node, shard), None, Remote::ClientIdsSynced { kicked }) => {
-            let kicked = kicked.into_iter().map(|conn| conn.of(node)).collect();
-            cx.out.broadcast(DictMessage::Synced { peer: Peer { node, shard }, kicked });
-            true
-        }
-        (Via::To(_), None, Remote::Registered { conn, req }) => {
-            let conn = conn.of(NodeIdx::HERE);
-            send_to_conn(cx, conn, DictMessage::Registered { conn, req: ReqId(req) })
-        }
-        (Via::To(_), None, Remote::Kick { conn }) => {
-            let conn = conn.of(NodeIdx::HERE);
-            send_to_conn(cx, conn, DictMessage::Kick { conn })
-        }
-        _ => false,
+/// Passes another node's answer to the shard of its connection. Returns false if that shard does not exist.
+pub(crate) fn receive_answer(cx: &mut Context, answer: DictAnswer) -> bool {
+    let shard = answer.conn().shard;
+    let exists = shard.0 < cx.layout.shards;
+    if exists {
+        cx.out.send(shard, DictMessage::Answer(answer));
     }
+    exists
 }
 
 /// Tells all shards that this one has got or lost the link from `peer`.
 pub(crate) fn announce_link(cx: &mut Context, peer: Peer, is_up: bool) {
     cx.out.broadcast(DictMessage::Link { peer, is_up });
-}
-
-/// Sends `message` to the shard of `conn`. Returns false if that shard does not exist.
-fn send_to_conn(cx: &mut Context, conn: ConnRef, message: DictMessage) -> bool {
-    let exists = conn.shard.0 < cx.layout.shards;
-    if exists {
-        cx.out.send(conn.shard, message);
-    }
-    exists
-}
-
-/// Sends a message to the local shard that manages the client's id.
-fn send_to_table(cx: &mut Context, tenant: TenantIdx, client: Client, message: impl FnOnce(Client) -> DictMessage) {
-    if let Some(tenant) = cx.tenants.get(tenant) {
-        cx.out.send_to_range(cx.layout.range_of(tenant, &client.client_id), message(client));
-    }
-}
-
-/// Builds the [`Client`] for a connection on another node. The dict reads only the tenant, user and client id.
-fn remote_client(cx: &Context, tenant: TenantIdx, id: &str) -> Client {
-    let (client_id, user) = split_id(id).unwrap_or((id, ""));
-    named_client(cx.tenants.get(tenant).map_or_else(|| "".into(), |tenant| tenant.name.clone()), user, client_id)
 }

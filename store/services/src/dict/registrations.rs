@@ -4,8 +4,9 @@
 //! After a network split, or while nodes disagree about membership, two connections can have the same id. Both
 //! register at the responsible node, which kicks one of them.
 
-use super::{DictMessage, DictService, send_to_table};
+use super::{Claimant, DictRequest, DictService};
 use crate::context::Context;
+use crate::links::Peer;
 use crate::wire::Remote;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
@@ -33,19 +34,8 @@ impl Registration {
             return;
         }
         let Self { tenant, node, req, .. } = *self;
-        let conn = cx.layout.conn(slot);
-        if node == NodeIdx::HERE {
-            send_to_table(cx, tenant, self.client.clone(), |client| DictMessage::Register {
-                req,
-                conn,
-                tenant,
-                client,
-            });
-        } else if cx.links.is_up(node) {
-            let client_id = self.client.id_of_user();
-            let message = Remote::Register { req: req.map(|req| req.0), conn: conn.into(), client_id };
-            cx.send_remote(Via::To(node), Some(tenant), &message);
-        }
+        let (conn, client) = (cx.layout.conn(slot), Claimant(self.client.clone()));
+        send_to(cx, node, tenant, DictRequest::Register { req, conn, tenant, client });
     }
 
     pub(super) fn validate(&self, cx: &Context) {
@@ -57,7 +47,7 @@ impl DictService {
     pub(crate) fn register(&mut self, cx: &mut Context, req: ReqId, conn: ConnRef, client: &Client, tenant: TenantIdx) {
         let (client, req) = (client.clone(), Some(req));
         if !cx.links.is_clustered() {
-            return send_to_table(cx, tenant, client, |client| DictMessage::Register { req, conn, tenant, client });
+            return DictRequest::Register { req, conn, tenant, client: Claimant(client) }.send(cx);
         }
         let registration = Registration { node: responsible(cx, &client), client, tenant, is_kicked: false, req };
         registration.send(cx, conn.slot);
@@ -101,8 +91,9 @@ impl DictService {
     /// Tells a node that all registrations have been sent again.
     pub(crate) fn finish_sync(&self, cx: &mut Context, node: NodeIdx) {
         let kicked = self.conns_where(|registration| registration.node == node && registration.is_kicked);
-        let kicked = kicked.into_iter().map(|slot| cx.layout.conn(slot).into()).collect();
-        cx.send_remote(Via::To(node), None, &Remote::ClientIdsSynced { kicked });
+        let kicked = kicked.into_iter().map(|slot| cx.layout.conn(slot)).collect();
+        let peer = Peer { node: NodeIdx::HERE, shard: cx.layout.shard };
+        cx.send_remote(Via::To(node), None, &Remote::DictRequest(DictRequest::Synced { peer, kicked }));
     }
 
     /// Moves registrations to the nodes that are responsible after a membership change.
@@ -125,11 +116,14 @@ impl DictService {
 }
 
 fn unregister_at(cx: &mut Context, node: NodeIdx, conn: ConnRef, client: &Client, tenant: TenantIdx) {
+    send_to(cx, node, tenant, DictRequest::Unregister { conn, tenant, client: Claimant(client.clone()) });
+}
+
+fn send_to(cx: &mut Context, node: NodeIdx, tenant: TenantIdx, request: DictRequest) {
     if node == NodeIdx::HERE {
-        send_to_table(cx, tenant, client.clone(), |client| DictMessage::Unregister { conn, tenant, client });
+        request.send(cx);
     } else if cx.links.is_up(node) {
-        let message = Remote::Unregister { conn: conn.into(), client_id: client.id_of_user() };
-        cx.send_remote(Via::To(node), Some(tenant), &message);
+        cx.send_remote(Via::To(node), Some(tenant), &Remote::DictRequest(request));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Adds and removes routes. An addition completes when its owner and all other nodes have confirmed it.
 
-use super::{DistMessage, DistService, Route};
+use super::{DistMessage, DistService, FromExporter, Route};
 use crate::context::Context;
 use crate::links::{NodeList, Peer};
 use crate::mutation::Mutation;
@@ -135,7 +135,8 @@ impl DistService {
         for token in self.waiting_for(&[node]) {
             let route = &self.additions.0[token as usize].route;
             if self.exports.contains(cx, &route.key()) {
-                let message = Remote::Add { token: Some(token), route: route.filter.as_ref().into(), nth: 0 };
+                let message =
+                    Remote::FromExporter(FromExporter::Add { token: Some(token), route: route.filter.clone(), nth: 0 });
                 cx.send_remote(Via::To(node), Some(route.tenant), &message);
             } else {
                 removed.push(token);

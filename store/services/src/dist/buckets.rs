@@ -3,7 +3,7 @@
 use super::RouteKey;
 use crate::context::Context;
 use bifro_core::ids::keyed_hash;
-use serde::{Deserialize, Serialize};
+use bifro_core::wire;
 
 /// The first buckets have the members of shared groups. Both numbers are part of the protocol.
 const GROUP_BUCKETS: u16 = 64;
@@ -32,12 +32,14 @@ impl Hashed {
     }
 }
 
-/// Sums up the routes of a bucket, whatever their order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Digest {
-    pub(crate) routes: u32,
-    pub(crate) hash: u64,
-}
+wire!(
+    /// Sums up the routes of a bucket, whatever their order.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub(crate) struct Digest {
+        pub(crate) routes: u32,
+        pub(crate) hash: u64,
+    }
+);
 
 impl Digest {
     pub(super) fn add(&mut self, filter: Hashed, nth: u32) {

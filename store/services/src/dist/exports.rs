@@ -4,7 +4,7 @@
 //! Members are only numbered, so the highest number is removed when any member leaves.
 
 use super::buckets::{Digest, Hashed, has_groups};
-use super::{Route, RouteKey, sort_for_replay};
+use super::{FromExporter, Route, RouteKey, sort_for_replay};
 use crate::context::Context;
 use crate::wire::Remote;
 use bifro_core::ids::NodeIdx;
@@ -49,7 +49,7 @@ impl Exports {
         if is_new {
             bucket.digest.add(hashed, nth);
         }
-        let message = Remote::Add { token: Some(token), route: route.filter.as_ref().into(), nth };
+        let message = Remote::FromExporter(FromExporter::Add { token: Some(token), route: route.filter.clone(), nth });
         cx.send_to_nodes(&cx.links.up(), route.tenant, &message);
     }
 
@@ -71,7 +71,7 @@ impl Exports {
             cx.send_to_nodes(
                 &cx.links.up(),
                 route.tenant,
-                &Remote::Remove { route: route.filter.as_ref().into(), nth },
+                &Remote::FromExporter(FromExporter::Remove { route: route.filter.clone(), nth }),
             );
         }
         if bucket.receivers.is_empty() {
@@ -88,10 +88,14 @@ impl Exports {
     /// Must precede all routes on a new link.
     pub(crate) fn send_digests(&self, cx: &mut Context, node: NodeIdx) {
         let digests = self.buckets.iter().map(|(&number, bucket)| (number, bucket.digest)).collect();
-        cx.send_remote(Via::To(node), None, &Remote::RouteDigests { seed: self.seed, digests });
+        cx.send_remote(
+            Via::To(node),
+            None,
+            &Remote::FromExporter(FromExporter::RouteDigests { seed: self.seed, digests }),
+        );
     }
 
-    /// Answers [`Remote::FetchRoutes`]. Publishers wait only for the members of groups.
+    /// Answers [`FetchRoutes`](super::FromImporter::FetchRoutes). Publishers wait only for the members of groups.
     pub(crate) fn send_buckets(&self, cx: &mut Context, node: NodeIdx, buckets: &[u16]) {
         let lane = if buckets.iter().copied().any(has_groups) { Lane::Control } else { Lane::Bulk };
         let mut rest = self.routes(cx, buckets).into_iter().peekable();
@@ -101,11 +105,16 @@ impl Exports {
                 && let Some(((_, route), nth)) = rest.next_if(|(key, _)| key.0 == tenant)
             {
                 bytes += route.filter.len() + route.group.as_ref().map_or(0, |group| group.name.len());
-                routes.push((route.as_ref().into(), nth));
+                routes.push((route.clone(), nth));
             }
-            cx.send_remote_in(lane, Via::To(node), Some(tenant), &Remote::Routes { routes });
+            cx.send_remote_in(
+                lane,
+                Via::To(node),
+                Some(tenant),
+                &Remote::FromExporter(FromExporter::Routes { routes }),
+            );
         }
-        cx.send_remote_in(lane, Via::To(node), None, &Remote::RoutesSynced);
+        cx.send_remote_in(lane, Via::To(node), None, &Remote::FromExporter(FromExporter::RoutesSynced));
     }
 
     /// The routes of some buckets with their numbers, by tenant.

@@ -14,7 +14,7 @@
 //! costs a needless frame, or a retry for a shared group that has no other member.
 
 use super::buckets::{Digest, Hashed, has_groups};
-use super::{Route, RouteKey, sort_for_replay};
+use super::{FromImporter, Route, RouteKey, sort_for_replay};
 use crate::context::Context;
 use crate::leases::{Leases, SyncState};
 use crate::links::Peer;
@@ -199,7 +199,7 @@ impl Imports {
     pub(crate) fn confirm(&mut self, cx: &mut Context, peer: Peer, generation: u32, token: Option<u32>) {
         self.peers.get_mut(&peer).expect("a peer stays while its routes are added").adding -= 1;
         if let Some(token) = token.filter(|_| cx.links.generation(peer) == generation) {
-            cx.send_remote(peer.via(), None, &Remote::Added { token });
+            cx.send_remote(peer.via(), None, &Remote::FromImporter(FromImporter::Added { token }));
         }
     }
 
@@ -213,7 +213,7 @@ impl Imports {
             match next {
                 None if *adding == 0 => {
                     (progress.reached, *was_complete) = (Some(SyncState::Synced), true);
-                    cx.send_remote(peer.via(), None, &Remote::RoutesCopied);
+                    cx.send_remote(peer.via(), None, &Remote::FromImporter(FromImporter::RoutesCopied));
                 }
                 Some(bucket) if *adding == 0 && !has_groups(bucket) => progress.reached = Some(SyncState::Copying),
                 _ => {}
@@ -222,7 +222,11 @@ impl Imports {
             if *adding < STEP && next.is_some_and(|bucket| has_groups(bucket) || progress.reached.is_some()) {
                 let buckets = progress.next_fetch();
                 progress.fetches_to = buckets.last().copied();
-                cx.send_remote(peer.via(), None, &Remote::FetchRoutes { buckets, was_complete: *was_complete });
+                cx.send_remote(
+                    peer.via(),
+                    None,
+                    &Remote::FromImporter(FromImporter::FetchRoutes { buckets, was_complete: *was_complete }),
+                );
             }
         }
         if let Some(state) = progress.reached {

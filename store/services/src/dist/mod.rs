@@ -22,7 +22,7 @@ mod table;
 
 pub(crate) use additions::{Added, Requester};
 pub(crate) use buckets::Digest;
-pub(crate) use message::DistMessage;
+pub(crate) use message::{DistMessage, FromExporter, FromImporter};
 pub(crate) use ranges::{
     Note, RangeEvent, RangeMessage, RangeRoutes, Renewal, Reply, Request, route_renewal, route_requests,
 };

@@ -4,12 +4,12 @@
 //! the leadership ends first, the reply is dropped, and the admin thread asks again.
 
 use super::ranges::fetch;
-use super::{Caller, InboxAnswer, InboxService};
+use super::{Caller, InboxService};
 use crate::context::Context;
 use crate::dist::DistService;
 use bifro_core::admin::{HandBacks, Reply, ServedRanges, SessionKey, SessionOp, SessionOutcome};
 use bifro_core::ids::{InboxSeq, NodeIdx, RangeIdx, ReqId, Slot, TenantIdx};
-use bifro_core::ports::PortError;
+use bifro_core::ports::{InboxAnswer, PortError};
 use bifro_core::time::Instant;
 use bifro_range::inbox::{Fetched, InboxEffect, queued_keys};
 use bifro_range::limits::INBOX_FETCH_BYTES_MAX;
@@ -47,10 +47,10 @@ impl Commands {
     }
 
     /// Takes an answer of a table.
-    pub(super) fn answered(&mut self, answer: &InboxAnswer) {
-        let (req, refusal) = match *answer {
-            InboxAnswer::Subscribed { req, result } => (req, result.err()),
-            InboxAnswer::Done { req, .. } => (req, None),
+    pub(super) fn answered(&mut self, req: ReqId, answer: &InboxAnswer) {
+        let refusal = match *answer {
+            InboxAnswer::Subscribed(result) => result.err(),
+            InboxAnswer::Done(_) => None,
             _ => return,
         };
         let id = req.0 as u32;
@@ -129,7 +129,7 @@ impl InboxService {
         self.commands.open.insert(id, (range, Awaited::Answers(answers + 1, outcome), reply));
         self.call(cx, dist, range, |_, _, gated| {
             gated.append(&mut effects);
-            gated.push(InboxEffect::Done { to, result: Ok(()) });
+            gated.push(InboxEffect::Answer(to, InboxAnswer::Done(Ok(()))));
         });
     }
 

@@ -4,7 +4,7 @@
 //! A request and its answer use the caller's own link, so they fail together. If the leader changes first, the request
 //! goes to the next one. It carries the term, and only the leader of that term executes it. So each leader executes it
 //! at most once, and the last execution counts. Answers and pushes are accepted from the current leader only.
-//! A [perishable](InboxRequest::perishable_req) request fails instead of waiting for the next leader.
+//! A [perishable](is_perishable) request fails instead of waiting for the next leader.
 //!
 //! # Connections
 //! ```text
@@ -18,15 +18,16 @@
 //! for [`INBOX_ORPHANED_MAX`], or a longer grace. From then on, new connections are refused too, except just after a
 //! node has returned.
 
-use super::request::RequestKey;
-use super::{Caller, InboxAnswer, InboxRequest, LeaderRequest};
+use super::{Caller, LeaderAnswer, LeaderRequest};
+use crate::completions;
 use crate::context::Context;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
-use bifro_core::ports::{Completion, PortError};
+use bifro_core::ports::{Asker, Completion, InboxAnswer, InboxRequest, PortError};
 use bifro_core::time::Instant;
 use bifro_core::timing::{FAILOVER, INBOX_ORPHANED_MAX, LINK_IDLE};
 use hashbrown::HashMap;
 use litemap::LiteMap;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The announced leader of a range. A greater one is newer.
@@ -40,9 +41,9 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    fn send(self, cx: &mut Context, now: Instant, range: RangeIdx, request: InboxRequest) {
+    fn send(self, cx: &mut Context, now: Instant, req: ReqId, range: RangeIdx, request: InboxRequest) {
         let caller = Caller { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: self.announcement };
-        LeaderRequest { caller, range, term: self.term, request }.send(cx, now, self.node);
+        LeaderRequest { to: caller.reply_to(req), range, term: self.term, request }.send(cx, now, self.node);
     }
 }
 
@@ -63,7 +64,7 @@ enum Attachment {
 #[derive(Debug, Default)]
 struct Held {
     /// Pending requests that no leader has been sent.
-    unsent: BTreeSet<RequestKey>,
+    unsent: BTreeSet<ReqId>,
     /// Connections that the new leader may not have confirmed yet.
     moved: Vec<Slot>,
 }
@@ -74,7 +75,7 @@ pub(crate) struct InboxClient {
     /// The current leader of each range.
     leaders: Vec<Option<Leader>>,
     /// Requests that have not been answered yet.
-    pending: BTreeMap<RequestKey, (RangeIdx, InboxRequest)>,
+    pending: BTreeMap<ReqId, (RangeIdx, InboxRequest)>,
     attachments: HashMap<Slot, (RangeIdx, Attachment)>,
     /// The same connections by range, so that a change of leader looks only at its own.
     attached: Vec<BTreeSet<Slot>>,
@@ -93,7 +94,7 @@ impl InboxClient {
         *self.leaders.get(range.index())?
     }
 
-    pub(super) fn ask(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, request: InboxRequest) {
+    pub(super) fn ask(&mut self, cx: &mut Context, now: Instant, req: ReqId, range: RangeIdx, request: InboxRequest) {
         let leader = self.leader(range);
         if leader.is_none() {
             let has_given_up = self
@@ -101,51 +102,52 @@ impl InboxClient {
                 .entry(range)
                 .or_insert(Some(now + cx.links.nodes().grace.max(INBOX_ORPHANED_MAX)))
                 .is_none();
-            if has_given_up && let Some(req) = request.connect_req() {
+            if has_given_up && is_connect(&request) {
                 return refuse_connect(cx, req);
             }
-            if let Some(req) = request.perishable_req() {
+            if is_perishable(&request) {
                 return refuse_step(cx, req);
             }
         }
         // A request that expects no answer is not kept: a message whose commit is lost is pushed again.
-        if let Some(key) = request.key(range) {
-            self.pending.insert(key, (range, request.clone()));
-            if let Some(held) = self.held.get_mut(&range).filter(|_| request.waits_for_transfer()) {
-                held.unsent.insert(key);
+        if req != ReqId::NONE {
+            self.pending.insert(req, (range, request.clone()));
+            if let Some(held) = self.held.get_mut(&range).filter(|_| waits_for_transfer(&request)) {
+                held.unsent.insert(req);
                 return;
             }
         }
         if let Some(leader) = leader {
-            leader.send(cx, now, range, request);
+            leader.send(cx, now, req, range, request);
         }
     }
 
     /// Accepts an answer. Returns false if it is unexpected or not from the current leader.
-    pub(super) fn accept(&mut self, announcement: u32, answer: &InboxAnswer) -> bool {
+    pub(super) fn accept(&mut self, LeaderAnswer { caller, asker, answer }: &LeaderAnswer) -> bool {
         let is_current = |range: RangeIdx| match self.leaders.get(range.index()) {
-            Some(Some(leader)) => leader.announcement == announcement,
+            Some(Some(leader)) => leader.announcement == caller.announcement,
             _ => false,
         };
-        match answer {
-            InboxAnswer::Push { conn, .. } => match self.attachments.get_mut(&conn.slot) {
-                Some((range, state @ (Attachment::Confirmed | Attachment::Reattaching))) if is_current(*range) => {
-                    *state = Attachment::Confirmed;
-                    true
+        match *asker {
+            Asker::Owner(slot) => {
+                let attachment = self.attachments.get_mut(&slot).filter(|(range, _)| is_current(*range));
+                let Some((_, state)) = attachment else { return false };
+                match (answer, *state) {
+                    (InboxAnswer::Lost, _) => self.detach(slot),
+                    (InboxAnswer::Push(_), Attachment::Reattaching) => {
+                        *state = Attachment::Confirmed;
+                        true
+                    }
+                    _ => *state == Attachment::Confirmed,
                 }
-                _ => false,
-            },
-            InboxAnswer::Backlog { conn, .. } => {
-                matches!(self.attachments.get(&conn.slot), Some((range, Attachment::Confirmed)) if is_current(*range))
             }
-            InboxAnswer::Lost { conn } => {
-                self.attachments.get(&conn.slot).is_some_and(|(range, _)| is_current(*range)) && self.detach(conn.slot)
-            }
-            _ => {
-                let key = answer.key().filter(|key| self.pending.get(key).is_some_and(|(range, _)| is_current(*range)));
-                let Some((range, request)) = key.and_then(|key| self.pending.remove(&key)) else { return false };
-                if let InboxRequest::Attach { conn, .. } = request
-                    && let InboxAnswer::Attached { result: Ok(_), .. } = answer
+            Asker::Request(req) => {
+                let Entry::Occupied(pending) = self.pending.entry(req) else { return false };
+                if !is_current(pending.get().0) {
+                    return false;
+                }
+                if let (range, InboxRequest::Attach { conn, .. }) = pending.remove()
+                    && let InboxAnswer::Attached(Ok(_)) = answer
                 {
                     self.attachments.insert(conn.slot, (range, Attachment::Confirmed));
                     self.attached[range.index()].insert(conn.slot);
@@ -174,10 +176,12 @@ impl InboxClient {
 
     pub(super) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
         self.leaders[range.index()] = leader;
-        self.pending.retain(|_, (of, request)| {
-            let Some(req) = request.perishable_req().filter(|_| *of == range) else { return true };
-            refuse_step(cx, req);
-            false
+        self.pending.retain(|&req, (of, request)| {
+            let is_refused = *of == range && is_perishable(request);
+            if is_refused {
+                refuse_step(cx, req);
+            }
+            !is_refused
         });
         let mut affected = Vec::new();
         for &slot in &self.attached[range.index()] {
@@ -191,8 +195,8 @@ impl InboxClient {
             return;
         };
         self.leaderless.remove(&range);
-        for (_, request) in self.pending.values().filter(|(of, _)| *of == range) {
-            leader.send(cx, now, range, request.clone());
+        for (&req, (_, request)) in self.pending.iter().filter(|(_, (of, _))| *of == range) {
+            leader.send(cx, now, req, range, request.clone());
         }
         for &slot in &affected {
             cx.out.complete(Completion::InboxMoved { conn: cx.layout.conn(slot) });
@@ -202,15 +206,15 @@ impl InboxClient {
         }
     }
 
-    /// Lets [some requests](InboxRequest::waits_for_transfer) wait for the next leader, or for [`Self::release`].
+    /// Lets [some requests](waits_for_transfer) wait for the next leader, or for [`Self::release`].
     pub(crate) fn hold(&mut self, range: RangeIdx) {
         self.held.entry(range).or_default();
     }
 
     /// Whether all such requests that were sent are answered.
     pub(crate) fn is_settled(&self, range: RangeIdx) -> bool {
-        let mut open = self.pending.iter().filter(|(_, (of, request))| *of == range && request.waits_for_transfer());
-        self.held.get(&range).is_some_and(|held| open.all(|(key, _)| held.unsent.contains(key)))
+        let mut open = self.pending.iter().filter(|(_, (of, request))| *of == range && waits_for_transfer(request));
+        self.held.get(&range).is_some_and(|held| open.all(|(req, _)| held.unsent.contains(req)))
     }
 
     /// Whether a connection waits for the new leader of a held range.
@@ -222,8 +226,8 @@ impl InboxClient {
 
     pub(crate) fn release(&mut self, cx: &mut Context, now: Instant, range: RangeIdx) {
         let (Some(held), Some(leader)) = (self.held.remove(&range), self.leader(range)) else { return };
-        for (_, request) in held.unsent.iter().filter_map(|key| self.pending.get(key)) {
-            leader.send(cx, now, range, request.clone());
+        for (&req, (_, request)) in held.unsent.iter().filter_map(|req| self.pending.get_key_value(req)) {
+            leader.send(cx, now, req, range, request.clone());
         }
     }
 
@@ -256,12 +260,14 @@ impl InboxClient {
         );
         for slot in due.iter().flat_map(|range| std::mem::take(&mut self.attached[range.index()])) {
             self.attachments.remove(&slot);
-            cx.out.complete(Completion::InboxLost { conn: cx.layout.conn(slot) });
+            cx.out.complete(completions::inbox(cx.layout, Asker::Owner(slot), InboxAnswer::Lost));
         }
-        self.pending.retain(|_, (range, request)| {
-            let Some(req) = request.connect_req().filter(|_| due.contains(range)) else { return true };
-            refuse_connect(cx, req);
-            false
+        self.pending.retain(|&req, (range, request)| {
+            let is_refused = due.contains(range) && is_connect(request);
+            if is_refused {
+                refuse_connect(cx, req);
+            }
+            !is_refused
         });
     }
 
@@ -270,7 +276,7 @@ impl InboxClient {
         assert!(!self.leaderless.keys().any(is_led), "a range with a leader is not given up");
         for (range, request) in self.pending.values().filter(|(range, _)| !is_led(range)) {
             let has_deadline = matches!(self.leaderless.get(range), Some(Some(_)));
-            assert!(has_deadline || request.connect_req().is_none(), "no CONNECT waits without a deadline");
+            assert!(has_deadline || !is_connect(request), "no CONNECT waits without a deadline");
         }
         assert!(self.attachments.iter().all(|(slot, (range, _))| self.attached[range.index()].contains(slot)));
         assert_eq!(self.attachments.len(), self.attached.iter().map(BTreeSet::len).sum::<usize>());
@@ -280,10 +286,35 @@ impl InboxClient {
     }
 }
 
+/// Whether a CONNECT waits for the request.
+const fn is_connect(request: &InboxRequest) -> bool {
+    matches!(request, InboxRequest::Attach { .. } | InboxRequest::Discard { .. })
+}
+
+/// Whether a request must not wait for a later leader. A leader refuses a stale [`InboxRequest::Give`] by fences that
+/// are only in its memory, and only for a short time.
+const fn is_perishable(request: &InboxRequest) -> bool {
+    matches!(request, InboxRequest::Give { .. })
+}
+
+/// Whether a request waits while its range is in transfer, because a second execution could have another result. The
+/// steps of QoS 2 exchanges go on, since open work needs them to finish.
+const fn waits_for_transfer(request: &InboxRequest) -> bool {
+    use InboxRequest::{Forget, ForgetOrigins, Give, Hold, Inquire, Receive, Release};
+    !matches!(
+        request,
+        Receive(_) | Release(_) | Hold { .. } | Forget { .. } | ForgetOrigins(_) | Inquire(_) | Give { .. }
+    )
+}
+
 fn refuse_connect(cx: &mut Context, req: ReqId) {
-    cx.out.complete(Completion::Attached { req, result: Err(PortError::Unavailable) });
+    cx.out.complete(completions::inbox(
+        cx.layout,
+        Asker::Request(req),
+        InboxAnswer::Attached(Err(PortError::Unavailable)),
+    ));
 }
 
 fn refuse_step(cx: &mut Context, req: ReqId) {
-    cx.out.complete(Completion::InboxDone { req, result: Err(PortError::Unavailable) });
+    cx.out.complete(completions::inbox(cx.layout, Asker::Request(req), InboxAnswer::Done(Err(PortError::Unavailable))));
 }

@@ -13,6 +13,7 @@ use super::{Envelope, Insertion};
 use crate::context::Context;
 use crate::ranges::inbox_id;
 use bifro_core::ids::{PublisherKey, RangeIdx, ReqId, ShardId};
+use bifro_core::ports::InsertAnswer;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::inbox::queued_bytes;
@@ -123,7 +124,7 @@ impl Fanouts {
             by_shard.entry(to.shard).or_default().push(to.req);
         }
         for (shard, reqs) in by_shard {
-            cx.out.send(shard, Envelope::Progress { reqs });
+            cx.out.send(shard, Envelope::InsertAnswer(InsertAnswer::Progress(reqs)));
         }
     }
 

@@ -5,6 +5,7 @@
 
 use super::fanout::sessions_of;
 use super::{Envelope, InboxService};
+use crate::completions;
 use crate::context::Context;
 use crate::dist::DistService;
 use crate::mutation::Mutation;
@@ -13,7 +14,7 @@ use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
 use bifro_core::plugin::{Action, Remnant};
-use bifro_core::ports::{Completion, InboxPlaces, Origin, PortError};
+use bifro_core::ports::{InboxPlaces, InsertAnswer, Origin, PortError};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
@@ -44,7 +45,7 @@ impl InboxService {
             cx.out.send_to_range(range, Envelope::Insert(insertion));
         } else {
             // This node knows of its successor, and has not told the sender yet.
-            cx.out.complete(Completion::Inserted { req, result: Err(PortError::Unavailable) });
+            cx.out.complete(completions::insert(InsertAnswer::Inserted { req, result: Err(PortError::Unavailable) }));
         }
     }
 
@@ -160,14 +161,15 @@ impl InboxService {
 }
 
 pub(super) fn send_inserted(cx: &mut Context, to: ReplyTo, result: Result<(), PortError>) {
-    cx.out.send(to.shard, Envelope::Inserted { req: to.req, result });
+    cx.out.send(to.shard, Envelope::InsertAnswer(InsertAnswer::Inserted { req: to.req, result }));
 }
 
 /// Releases publishers that waited for a slow subscriber, with one message for each shard.
 pub(super) fn send_caught_up(cx: &mut Context, mut waiting: Vec<ReplyTo>) {
     waiting.sort_by_key(|to| to.shard);
     for run in waiting.chunk_by(|one, other| one.shard == other.shard) {
-        cx.out.send(run[0].shard, Envelope::CaughtUp { reqs: run.iter().map(|to| to.req).collect() });
+        let reqs = run.iter().map(|to| to.req).collect();
+        cx.out.send(run[0].shard, Envelope::InsertAnswer(InsertAnswer::CaughtUp(reqs)));
     }
 }
 

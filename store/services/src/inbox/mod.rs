@@ -1,38 +1,36 @@
 //! Persistent sessions.
 //!
 //! ```text
-//! driver ─► port ─► InboxClient ── InboxRequest ──► leader of the range: InboxTable
-//!   ▲                   │                                  │ effects, held until durable
-//!   └── Completion ◄────┴──────────◄── InboxAnswer ────────┘
+//! driver ─► InboxClient ── InboxRequest ──► leader of the range: InboxTable
+//!   ▲            │                                  │ effects, held until durable
+//!   └────────────┴─────────◄── InboxAnswer ─────────┘
 //! ```
 //! Without replication there is no [`InboxClient`]: a request goes straight to the range's shard. Messages are stored
 //! by [`insertion`], which never leaves the node.
 //!
-//! A new operation needs a method of [`InboxTable`], a variant in [`request`], and a caller. It needs a variant in
-//! [`answer`] only if [`InboxAnswer::Done`] is not enough.
+//! A new operation needs a variant of [`InboxRequest`], a line in [`execution`], and a method of [`InboxTable`].
 
 mod admin;
 mod ahead;
-mod answer;
-mod arrival;
 mod backlogs;
 mod client;
 mod clock_steps;
 mod delayed;
 mod envelope;
+mod execution;
 mod fanout;
 mod insertion;
 mod partitions;
 mod ranges;
-mod request;
 mod resumption;
 
-pub(crate) use answer::{InboxAnswer, WireAnswer};
+pub(crate) use backlogs::PageId;
 pub(crate) use client::Leader;
-pub(crate) use envelope::{Caller, Envelope, LeaderRequest, receive_remote};
+pub(crate) use envelope::{Caller, Envelope, LeaderAnswer, LeaderRequest};
 pub(crate) use insertion::Insertion;
-pub(crate) use request::{ExchangeStep, InboxRequest, WireRequest};
+pub(crate) use resumption::{resumption_of, resumption_req};
 
+use super::completions;
 use super::context::{Context, Layout};
 use super::dist::DistService;
 use super::links::Peer;
@@ -42,11 +40,13 @@ use super::retain::Summaries;
 use super::wire::Remote;
 use bifro_core::delayed::ClockLead;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
-use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
+use bifro_core::ports::{Asker, DetachState, InHand, InboxAnswer, InboxOwner, InboxRequest};
 use bifro_core::time::Instant;
-use bifro_range::inbox::{Allowance, InboxEffect, InboxTable, OwnerRef, Retired, SendWindow};
+use bifro_range::ReplyTo;
+use bifro_range::inbox::{Allowance, InboxEffect, InboxTable, Retired, SendWindow};
 use client::InboxClient;
 use clock_steps::ClockSteps;
+use execution::execute;
 use ranges::FIGURES;
 use resumption::Resumptions;
 use std::collections::VecDeque;
@@ -116,17 +116,17 @@ impl InboxService {
     }
 
     /// Sends a request to the leader of a range, now or as soon as there is one.
-    pub(crate) fn ask(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, request: InboxRequest) {
+    pub(crate) fn ask(&mut self, cx: &mut Context, now: Instant, req: ReqId, range: RangeIdx, request: InboxRequest) {
         match &mut self.client {
-            Some(client) => client.ask(cx, now, range, request),
-            None => cx.out.send_to_range(range, Envelope::Request { range, request }),
+            Some(client) => client.ask(cx, now, req, range, request),
+            None => cx.out.send_to_range(range, Envelope::Request { range, req, request }),
         }
     }
 
     pub(crate) fn reattach(&mut self, cx: &mut Context, now: Instant, owner: InboxOwner<'_>, in_hand: InHand) {
         if self.client.as_mut().is_some_and(|client| client.begin_reattach(owner.conn.slot)) {
-            let request = InboxRequest::Reattach { conn: owner.conn, owner: owner_ref(&owner), in_hand };
-            self.ask(cx, now, owner.inbox.0, request);
+            let request = InboxRequest::Reattach { conn: owner.conn, owner: owner.claim(), in_hand };
+            self.ask(cx, now, ReqId::NONE, owner.inbox.0, request);
         }
     }
 
@@ -142,7 +142,7 @@ impl InboxService {
             client.detach(owner.conn.slot);
         }
         let (client, state) = (owner.client.clone(), Box::new(state));
-        self.ask(cx, now, owner.inbox.0, InboxRequest::Detach { req, owner: owner_ref(&owner), client, state });
+        self.ask(cx, now, req, owner.inbox.0, InboxRequest::Detach { owner: owner.claim(), client, state });
     }
 
     /// See `RangeServices::owns_inbox`.
@@ -200,31 +200,28 @@ impl InboxService {
     ) {
         let sender = Caller { node: NodeIdx::HERE, shard: from, announcement: 0 };
         match envelope {
-            Envelope::Request { range, request } => self.execute(cx, now, dist, sender, range, request),
-            Envelope::Answer(answer) => self.deliver(cx, answer),
+            Envelope::Request { range, req, request } => {
+                self.execute(cx, now, dist, sender.reply_to(req), range, request)
+            }
+            Envelope::Answer(asker, answer) => self.deliver(cx, asker, answer),
             Envelope::ToLeader(request) => {
-                let LeaderRequest { caller, range, term, request } = *request;
+                let LeaderRequest { to, range, term, request } = *request;
                 // A caller with another term learns of the new leader and retries.
                 if self.terms[cx.layout.local(range)] == Some(term) {
-                    self.execute(cx, now, dist, caller, range, request);
+                    self.execute(cx, now, dist, to, range, request);
                 }
             }
-            Envelope::FromLeader { caller, answer } if caller.node == NodeIdx::HERE => {
-                if self.client.as_mut().is_some_and(|client| client.accept(caller.announcement, &answer)) {
-                    self.deliver(cx, *answer);
+            Envelope::FromLeader(answer) if answer.caller.node == NodeIdx::HERE => {
+                if self.client.as_mut().is_some_and(|client| client.accept(&answer)) {
+                    self.deliver(cx, answer.asker, answer.answer);
                 }
             }
-            Envelope::FromLeader { caller, answer } => envelope::answer_remote(cx, now, caller, *answer),
+            Envelope::FromLeader(answer) => answer.send_back(cx, now),
             Envelope::PagePushed(page) => self.page_pushed(cx, now, page),
-            Envelope::PageSent { to, page: (range, fetch) } => {
-                cx.send_remote(to.via(), None, &Remote::PageSent { range: range.0, fetch });
-            }
+            Envelope::PageSent { to, page } => cx.send_remote(to.via(), None, &Remote::PageSent(page)),
             Envelope::PageReceived(page) => self.page_received(cx, now, page),
             Envelope::Insert(insertion) => self.admit(cx, now, dist, sender.reply_to(insertion.req), insertion),
-            Envelope::Inserted { req, result } => cx.out.complete(Completion::Inserted { req, result }),
-            Envelope::Progress { reqs } => cx.out.complete(Completion::InboxProgress { reqs }),
-            Envelope::Behind { req } => cx.out.complete(Completion::InboxBehind { req }),
-            Envelope::CaughtUp { reqs } => cx.out.complete(Completion::InboxCaughtUp { reqs }),
+            Envelope::InsertAnswer(answer) => cx.out.complete(completions::insert(answer)),
         }
     }
 
@@ -233,7 +230,7 @@ impl InboxService {
         cx: &mut Context,
         now: Instant,
         dist: &mut DistService,
-        caller: Caller,
+        to: ReplyTo,
         range: RangeIdx,
         mut request: InboxRequest,
     ) {
@@ -245,38 +242,39 @@ impl InboxService {
             *wants_retained = self.retained.may_match(cx, now, tenant, filter);
         }
         if cx.is_planted(Mutation::AnswerBeforeDeletions) && matches!(request, InboxRequest::Commit { .. }) {
-            request.apply(&mut self.ranges[cx.layout.local(range)].machine, cx, now, caller, &mut self.effects);
+            execute(&mut self.ranges[cx.layout.local(range)].machine, cx, now, to, request, &mut self.effects);
             return self.carry_out(cx, dist, range);
         }
-        self.call(cx, dist, range, |table, cx, effects| request.apply(table, cx, now, caller, effects));
+        self.call(cx, dist, range, |table, cx, effects| execute(table, cx, now, to, request, effects));
+    }
+
+    /// Answers a request to a range here.
+    pub(crate) fn answer(&mut self, cx: &mut Context, to: ReplyTo, answer: InboxAnswer) {
+        match to.announcement {
+            admin::OPERATOR => self.commands.answered(to.req, &answer),
+            partitions::PARTITION => self.operations.answered(to.req, &answer),
+            _ => self.send_answer(cx, to.into(), Asker::Request(to.req), answer),
+        }
     }
 
     /// Sends an answer from a range here towards its caller.
-    fn answer(&mut self, cx: &mut Context, caller: impl Into<Caller>, answer: InboxAnswer) {
-        let caller @ Caller { node, shard, announcement } = caller.into();
-        if announcement == admin::OPERATOR {
-            return self.commands.answered(&answer);
-        }
-        if announcement == partitions::PARTITION {
-            return self.operations.answered(&answer);
-        }
+    fn send_answer(&self, cx: &mut Context, caller: Caller, asker: Asker, answer: InboxAnswer) {
+        let Caller { node, shard, .. } = caller;
         if self.client.is_none() {
-            return cx.out.send(shard, Envelope::Answer(answer));
+            return cx.out.send(shard, Envelope::Answer(asker, answer));
         }
-        let peer = Peer { node, shard };
-        let to = match node {
-            NodeIdx::HERE => shard,
-            _ => cx.links.arrives_at(peer),
-        };
-        cx.out.send(to, Envelope::FromLeader { caller, answer: Box::new(answer) });
+        let to = if node == NodeIdx::HERE { shard } else { cx.links.arrives_at(Peer { node, shard }) };
+        cx.out.send(to, Envelope::FromLeader(Box::new(LeaderAnswer { caller, asker, answer })));
     }
 
     /// Handles an answer that has reached the caller's shard.
-    fn deliver(&mut self, cx: &mut Context, answer: InboxAnswer) {
-        if let InboxAnswer::OriginsForgotten { token, .. } = answer {
+    fn deliver(&mut self, cx: &mut Context, asker: Asker, answer: InboxAnswer) {
+        if let Asker::Request(req) = asker
+            && let Some((token, _)) = resumption_of(req)
+        {
             self.continue_resumption(cx, token);
-        } else if let Some(completion) = answer.into_completion() {
-            cx.out.complete(completion);
+        } else {
+            cx.out.complete(completions::inbox(cx.layout, asker, answer));
         }
     }
 
@@ -288,9 +286,4 @@ impl InboxService {
         self.backlogs.validate();
         self.client.iter().for_each(|client| client.validate());
     }
-}
-
-/// Converts an owner to the reference that its range uses.
-pub(crate) const fn owner_ref(owner: &InboxOwner<'_>) -> OwnerRef {
-    OwnerRef { inbox: owner.inbox.1, epoch: owner.epoch }
 }

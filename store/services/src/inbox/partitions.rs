@@ -3,7 +3,7 @@
 //! Like an [operator's commands](super::admin), they come from another thread of this node. If the leadership ends
 //! first, they are answered with [`PartitionOutcome::Elsewhere`], and may still take effect.
 
-use super::{Caller, InboxAnswer, InboxService};
+use super::{Caller, InboxService};
 use crate::blobs::{self, Need, Waiter};
 use crate::context::Context;
 use crate::dist::DistService;
@@ -11,6 +11,7 @@ use crate::ranges::inbox_id;
 use bifro_core::admin::{Reply, ServedPartitions};
 use bifro_core::blob::{Blob, BlobBytes};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
+use bifro_core::ports::InboxAnswer;
 use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome, QueueSelector};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -36,10 +37,10 @@ pub(super) struct Operations {
 
 impl Operations {
     /// Takes an answer of a table.
-    pub(super) fn answered(&mut self, answer: &InboxAnswer) {
+    pub(super) fn answered(&mut self, req: ReqId, answer: &InboxAnswer) {
         let (id, is_refused) = match *answer {
-            InboxAnswer::Subscribed { req, result } => (req.0 as u32, result.is_err()),
-            InboxAnswer::Done { req, .. } => (req.0 as u32, false),
+            InboxAnswer::Subscribed(result) => (req.0 as u32, result.is_err()),
+            InboxAnswer::Done(_) => (req.0 as u32, false),
             _ => return,
         };
         let Some((_, Pending::Answers(left, _), _)) = self.open.get_mut(&id) else { return };

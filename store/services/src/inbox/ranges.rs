@@ -4,21 +4,19 @@ use super::admin::PEEK;
 use super::delayed::{self, DELAYED};
 use super::insertion::{refuse_unled, send_caught_up, send_inserted};
 use super::partitions::{PARTITION, read_chunks};
-use super::{Caller, Envelope, InboxAnswer, InboxService};
+use super::{Caller, Envelope, InboxService};
+use crate::completions;
 use crate::context::Context;
 use crate::dist::{DistService, Requester, Route};
 use crate::mutation::Mutation;
 use crate::ranges::{Machine, inbox_id};
 use bifro_core::admin::FillingSession;
-use bifro_core::ids::{RangeIdx, RangeKind, TenantIdx};
-use bifro_core::message::Message;
+use bifro_core::ids::{RangeIdx, RangeKind};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{Completion, PortError, Receiver, StoredPublish, Subscribed};
+use bifro_core::ports::{Asker, Completion, InboxAnswer, InsertAnswer, InternalPublish, Receiver};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
-use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
-use bifro_range::dist::RouteFilter;
 use bifro_range::inbox::{
     Allowance, DelayedTotals, Fetched, InboxEffect, InboxTable, Loader, Retired, SendWindow, Totals, referenced_by,
 };
@@ -200,7 +198,7 @@ impl InboxService {
         self.retired.push_back((range, table));
     }
 
-    /// The new table takes over the calendar. The clock may have been set while it was loaded.
+    /// The new table gets the calendar of the old one. The clock may have been set while it was loaded.
     fn replace_table(&mut self, cx: &Context, range: RangeIdx, mut table: InboxTable) -> InboxTable {
         let current = &mut self.ranges[cx.layout.local(range)].machine;
         table.set_calendar(current.calendar());
@@ -278,13 +276,8 @@ impl InboxService {
     /// Sends back the connections that wait for a will, because the next leader publishes it.
     pub(crate) fn send_back_arrivals(&mut self, cx: &mut Context, range: RangeIdx) {
         for to in self.table_mut(cx, range).take_arrivals() {
-            self.answer(cx, to, InboxAnswer::AskAgain { req: to.req });
+            self.answer(cx, to, InboxAnswer::AskAgain);
         }
-    }
-
-    /// Answers a subscribe request whose route no node can miss any more.
-    pub(crate) fn answer_subscribed(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Subscribed, PortError>) {
-        self.answer(cx, to, InboxAnswer::Subscribed { req: to.req, result });
     }
 
     /// Carries out the effects whose changes are durable now.
@@ -378,39 +371,24 @@ impl InboxService {
 
     fn carry_out_one(&mut self, cx: &mut Context, dist: &mut DistService, range: RangeIdx, effect: InboxEffect) {
         match effect {
-            InboxEffect::Attached { to, result } => self.answer(cx, to, InboxAnswer::Attached { req: to.req, result }),
+            InboxEffect::Answer(to, InboxAnswer::Subscribed(result)) if let Some(mut ranges) = dist.ranges(cx) => {
+                ranges.confirm(range, (to, result));
+            }
+            InboxEffect::Answer(to, InboxAnswer::Done(_)) if cx.is_planted(Mutation::ConfirmStepsOfOthers) => {
+                self.answer(cx, to, InboxAnswer::Done(Ok(())));
+            }
+            InboxEffect::Answer(to, answer) => self.answer(cx, to, answer),
+            InboxEffect::Tell(conn, announcement, InboxAnswer::Push(messages))
+                if let Some(held) = self.resumptions.pushes(conn, announcement) =>
+            {
+                held.extend(messages);
+            }
+            InboxEffect::Tell(conn, announcement, answer) => {
+                self.send_answer(cx, Caller::of(conn, announcement), Asker::Owner(conn.slot), answer);
+            }
             InboxEffect::Resume { to, conn, attached } => self.resumptions.push(to, conn, attached),
-            InboxEffect::Detached { to } => self.answer(cx, to, InboxAnswer::Detached { req: to.req }),
-            InboxEffect::Subscribed { to, result } => match dist.ranges(cx) {
-                Some(mut ranges) => ranges.confirm(range, (to, result)),
-                None => self.answer_subscribed(cx, to, result),
-            },
-            InboxEffect::Unsubscribed { to, existed } => {
-                self.answer(cx, to, InboxAnswer::Unsubscribed { req: to.req, existed });
-            }
-            InboxEffect::Done { to, result } => {
-                let result = if cx.is_planted(Mutation::ConfirmStepsOfOthers) { Ok(()) } else { result };
-                self.answer(cx, to, InboxAnswer::Done { req: to.req, result });
-            }
-            InboxEffect::Found { to, groups, given } => {
-                self.answer(cx, to, InboxAnswer::Found { req: to.req, groups, given });
-            }
-            InboxEffect::OriginsForgotten { to } => {
-                let token = u32::try_from(to.req.0).expect("the request id was made from a token");
-                self.answer(cx, to, InboxAnswer::OriginsForgotten { token, range });
-            }
-            InboxEffect::Lost { conn, announcement } => {
-                self.answer(cx, Caller::of(conn, announcement), InboxAnswer::Lost { conn });
-            }
-            InboxEffect::Push { conn, announcement, messages } => match self.resumptions.pushes(conn, announcement) {
-                Some(held) => held.extend(messages),
-                None => self.answer(cx, Caller::of(conn, announcement), InboxAnswer::Push { conn, messages }),
-            },
-            InboxEffect::Backlog { conn, announcement, begins_at } => {
-                self.answer(cx, Caller::of(conn, announcement), InboxAnswer::Backlog { conn, begins_at });
-            }
             InboxEffect::Inserted { to, result } => send_inserted(cx, to, result),
-            InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
+            InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::InsertAnswer(InsertAnswer::Behind(to.req))),
             InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
             InboxEffect::Fetch { id, span, priority, window } => {
                 let read = Read { priority, ..Read::new(id, vec![span], self.allowance.page(priority, window)) };
@@ -419,10 +397,8 @@ impl InboxService {
             InboxEffect::PagePushed { id } => cx.out.send_to_range(range, Envelope::PagePushed((range, id))),
             InboxEffect::ReadChunks { to, first, end } => read_chunks(cx, range, to, first, end),
             InboxEffect::AddRoute { tenant, route: filter, receiver } => {
-                if let Receiver::Inbox { inbox, subscription, .. } = receiver {
-                    let requester = Requester::Inbox { range, inbox, subscription };
-                    dist.add_route(cx, requester, Route { tenant, filter, receiver });
-                }
+                let Receiver::Inbox { inbox, subscription, .. } = receiver else { unreachable!("a table has inboxes") };
+                dist.add_route(cx, Requester::Inbox { range, inbox, subscription }, Route { tenant, filter, receiver });
             }
             InboxEffect::RemoveRoute { tenant, route: filter, receiver } => {
                 dist.remove_route(cx, &Route { tenant, filter, receiver });
@@ -432,24 +408,14 @@ impl InboxService {
             }
             InboxEffect::ReadDelayed { schedule, spans, limit } => delayed::read(cx, range, schedule, spans, limit),
             InboxEffect::DelayedDone { token, outcome } => self.delayed.answer(token, outcome),
-            InboxEffect::AskAgain { to } => self.answer(cx, to, InboxAnswer::AskAgain { req: to.req }),
-            InboxEffect::WillDue { client, will, stored } => {
-                cx.out.complete(Completion::WillDue { client, will, stored });
+            InboxEffect::Publish(publish) => {
+                if let InternalPublish::HandBack(message) = &publish {
+                    *cx.handed_back.entry(message.tenant).or_default() += 1;
+                }
+                cx.out.complete(completions::publish(publish));
             }
-            InboxEffect::DelayedDue(due) => cx.out.complete(Completion::DelayedDue(due)),
-            InboxEffect::OwnerLost { client, connection, stored } => {
-                cx.out.complete(Completion::OwnerLost { client, connection, stored });
-            }
-            InboxEffect::Redeliver { tenant, route, message, stored } => redeliver(cx, tenant, &route, message, stored),
             InboxEffect::Event(event) => cx.out.complete(Completion::Event(event)),
         }
-    }
-}
-
-fn redeliver(cx: &mut Context, tenant: TenantIdx, route: &RouteFilter, message: Arc<Message>, stored: StoredPublish) {
-    if let Some(group) = route.group.clone() {
-        *cx.handed_back.entry(tenant).or_default() += 1;
-        cx.out.complete(Completion::Redeliver { tenant, filter: route.filter.clone(), group, message, stored });
     }
 }
 

@@ -4,17 +4,29 @@
 //! the same packet identifier would then look like a duplicate. So the attach waits until every range has deleted them.
 //! Pushes wait behind it, because a connection takes none before it is attached.
 
-use super::{InboxAnswer, InboxRequest, InboxService};
+use super::InboxService;
 use crate::context::Context;
 use crate::token_of;
-use bifro_core::ids::{ConnRef, RangeIdx};
-use bifro_core::ports::{Attached, InboxMessage, Origin, PortError};
+use bifro_core::ids::{ConnRef, RangeIdx, ReqId};
+use bifro_core::ports::{Asker, Attached, InboxAnswer, InboxMessage, InboxRequest, Origin, OwnerRef, PortError};
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
-use bifro_range::inbox::OwnerRef;
 use slab::Slab;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The highest 16 bits of the ids of these requests. The ids of a driver stay far lower.
+const RESUMPTION: u64 = 0x8000;
+
+/// The id with which a resumption asks a range.
+pub(crate) const fn resumption_req(token: u32, range: RangeIdx) -> ReqId {
+    ReqId(RESUMPTION << 48 | (token as u64) << 16 | range.0 as u64)
+}
+
+/// The reverse of [`resumption_req`]. `None` for the id of a driver.
+pub(crate) const fn resumption_of(ReqId(id): ReqId) -> Option<(u32, RangeIdx)> {
+    if id >> 48 == RESUMPTION { Some(((id >> 16) as u32, RangeIdx(id as u16))) } else { None }
+}
 
 #[derive(Debug)]
 struct Resumption {
@@ -54,20 +66,20 @@ impl InboxService {
 
     /// Starts one resumption by sending `ForgetOrigins` to all ranges.
     pub(crate) fn start_resumption(&mut self, cx: &mut Context, now: Instant) {
-        let Some((to, conn, attached)) = self.resumptions.unstarted.pop() else { return };
-        let Some(inbox) = attached.inbox else { return };
+        let (to, conn, attached) = self.resumptions.unstarted.pop().expect("the caller has checked that");
+        let inbox = attached.inbox.expect("a resumed session has a place");
         let origin = |&packet_id| Origin::new(inbox, attached.epoch, packet_id, 0);
         let origins: Arc<[Origin]> = attached.received_qos2.iter().map(origin).collect();
         let ranges = cx.layout.ranges;
         let token = token_of(self.resumptions.open.insert(Resumption { to, conn, attached, awaited_ranges: ranges }));
         for range in (0..ranges).map(RangeIdx) {
-            self.ask(cx, now, range, InboxRequest::ForgetOrigins { token, origins: origins.clone() });
+            self.ask(cx, now, resumption_req(token, range), range, InboxRequest::ForgetOrigins(origins.clone()));
         }
     }
 
     /// Counts the answer of one range. The last one completes the attach.
     pub(super) fn continue_resumption(&mut self, cx: &mut Context, token: u32) {
-        let Some(resumption) = self.resumptions.open.get_mut(token as usize) else { return };
+        let resumption = self.resumptions.open.get_mut(token as usize).expect("each request is answered once");
         resumption.awaited_ranges -= 1;
         if resumption.awaited_ranges > 0 {
             return;
@@ -78,9 +90,9 @@ impl InboxService {
         let result = if attached.inbox.is_some_and(is_owned) { Ok(attached) } else { Err(PortError::NotOwner) };
         let pushed = self.resumptions.pushes.remove(&(conn, to.announcement));
         let pushed = pushed.filter(|messages| result.is_ok() && !messages.is_empty());
-        self.answer(cx, to, InboxAnswer::Attached { req: to.req, result });
+        self.answer(cx, to, InboxAnswer::Attached(result));
         if let Some(messages) = pushed {
-            self.answer(cx, to, InboxAnswer::Push { conn, messages });
+            self.send_answer(cx, to.into(), Asker::Owner(conn.slot), InboxAnswer::Push(messages));
         }
     }
 }

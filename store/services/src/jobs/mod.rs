@@ -47,14 +47,14 @@ impl JobService {
         for effect in self.supervisor.effects() {
             match effect {
                 SupervisorEffect::Announce(tenant, number, message) => {
-                    cx.send_to_nodes(&cx.links.up(), tenant, &to_wire(number, &message));
+                    cx.send_to_nodes(&cx.links.up(), tenant, &Remote::FromWorker { number, message: message.clone() });
                     pass_on(cx, Some(tenant), WorkerRef { site, number }, message);
                 }
                 SupervisorEffect::Tell(NodeIdx::HERE, number, message) => {
                     pass_on(cx, None, WorkerRef { site, number }, message)
                 }
                 SupervisorEffect::Tell(node, number, message) => {
-                    cx.send_remote(Via::To(node), None, &to_wire(number, &message));
+                    cx.send_remote(Via::To(node), None, &Remote::FromWorker { number, message });
                 }
                 SupervisorEffect::Send(handout) => {
                     cx.metrics.jobs_sent.add(handout.jobs.len() as u64);
@@ -84,7 +84,7 @@ impl JobService {
             JobMessage::Order(site, order) => {
                 let peer = Peer { node: site.node, shard: site.shard };
                 if self.sites.get(&peer) == Some(&site) {
-                    cx.send_remote(peer.via(), None, &Remote::ToWorker { bytes: order.encode() });
+                    cx.send_remote(peer.via(), None, &Remote::ToWorker(order));
                 }
             }
             JobMessage::Worker(tenant, worker, message) => self.dispatchers.handle(cx, now, tenant, worker, message),
@@ -92,38 +92,28 @@ impl JobService {
         }
     }
 
-    /// Returns false if the message is invalid, or came over the wrong link.
-    pub(crate) fn receive_remote(
+    /// Takes a message about a worker of a peer.
+    pub(crate) fn receive_from_worker(
         &mut self,
         cx: &mut Context,
-        now: Instant,
-        via: Via,
+        peer: Peer,
         tenant: Option<TenantIdx>,
-        message: Remote,
-    ) -> bool {
-        match (via, message) {
-            (Via::To(node), Remote::ToWorker { bytes }) => {
-                let Ok(order) = ToWorker::decode(&bytes) else { return false };
-                self.with_supervisor(cx, |supervisor| supervisor.handle_order(now, node, order));
-            }
-            (Via::From(node, shard), Remote::FromWorker { number, bytes }) => {
-                let Ok(message) = FromWorker::decode(&bytes) else { return false };
-                let site = *self.sites.entry(Peer { node, shard }).or_insert_with(|| {
-                    self.last_link = self.last_link.wrapping_add(1);
-                    Site { node, shard, gateway: cx.layout.shard, link: self.last_link }
-                });
-                pass_on(cx, tenant, WorkerRef { site, number }, message);
-            }
-            _ => return false,
-        }
-        true
+        number: u64,
+        message: FromWorker,
+    ) {
+        let site = *self.sites.entry(peer).or_insert_with(|| {
+            self.last_link = self.last_link.wrapping_add(1);
+            Site { node: peer.node, shard: peer.shard, gateway: cx.layout.shard, link: self.last_link }
+        });
+        pass_on(cx, tenant, WorkerRef { site, number }, message);
     }
 
     pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
         // The end of the previous link may not have been reported.
         self.link_down(cx, now, node);
         for (tenant, number, offer) in self.supervisor.offers() {
-            cx.send_remote(Via::To(node), Some(tenant), &to_wire(number, &FromWorker::Offers(offer.clone())));
+            let message = FromWorker::Offers(offer.clone());
+            cx.send_remote(Via::To(node), Some(tenant), &Remote::FromWorker { number, message });
         }
     }
 
@@ -141,10 +131,6 @@ impl JobService {
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
         earlier(self.supervisor.next_timeout(), self.dispatchers.next_timeout())
     }
-}
-
-fn to_wire(number: u64, message: &FromWorker) -> Remote {
-    Remote::FromWorker { number, bytes: message.encode() }
 }
 
 /// Sends a worker's message to the shards of this node that it is for.

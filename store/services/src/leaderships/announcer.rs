@@ -1,6 +1,7 @@
 //! Passes this node's leader announcements to the peers whose links arrive at this shard, and tracks their
 //! acknowledgements.
 
+use super::Announcement;
 use crate::context::Context;
 use crate::links::Peer;
 use crate::wire::Remote;
@@ -28,7 +29,7 @@ impl Announcer {
     pub(super) fn add_peer(&mut self, cx: &mut Context, peer: Peer, led: Vec<(u64, RangeIdx, u64)>) {
         let open = self.peers.entry(peer).or_default();
         for (version, range, term) in led {
-            cx.send_remote(peer.via(), None, &Remote::Leads { range: range.0, term });
+            cx.send_remote(peer.via(), None, &Remote::Announcement(Announcement::Leads { range, term }));
             open.push_back(version);
         }
     }
@@ -39,7 +40,7 @@ impl Announcer {
 
     pub(super) fn announce(&mut self, cx: &mut Context, version: u64, range: RangeIdx, term: u64) {
         for (peer, open) in &mut self.peers {
-            cx.send_remote(peer.via(), None, &Remote::Leads { range: range.0, term });
+            cx.send_remote(peer.via(), None, &Remote::Announcement(Announcement::Leads { range, term }));
             open.push_back(version);
         }
     }
@@ -48,8 +49,8 @@ impl Announcer {
         self.peers.keys().copied()
     }
 
-    pub(super) fn pass_on(&self, cx: &mut Context, message: &Remote) {
-        self.peers().for_each(|peer| cx.send_remote(peer.via(), None, message));
+    pub(super) fn pass_on(&self, cx: &mut Context, announcement: Announcement) {
+        self.peers().for_each(|peer| cx.send_remote(peer.via(), None, &Remote::Announcement(announcement)));
     }
 
     pub(super) fn handle_follows(&mut self, peer: Peer) {

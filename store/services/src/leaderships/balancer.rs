@@ -3,7 +3,6 @@
 //! A transfer waits for the broadcasts of its range, and holds other messages meanwhile. So a shard on which broadcasts
 //! wait tells all shards of the cluster, and their leaders stay where they are.
 
-use super::LeadershipMessage;
 use super::allowance::Allowance;
 use super::distances::{Distances, Proximity};
 use super::placement::{
@@ -12,6 +11,7 @@ use super::placement::{
 use super::stop::Stop;
 use super::transfers::{Transfers, Urgency};
 use super::warmth::{self, ColdNodes};
+use super::{LeadershipMessage, Notice};
 use crate::context::Context;
 use crate::dist::DistService;
 use crate::inbox::InboxService;
@@ -93,9 +93,9 @@ impl Balancer {
         self.report_at = now + FANOUT_REPORT_INTERVAL;
         // This shard gets its own message only after the run that may follow.
         self.handle_fanout(now);
-        cx.out.broadcast(LeadershipMessage::FansOut);
+        cx.out.broadcast(LeadershipMessage::own(cx, Notice::FansOut));
         for node in cx.links.up() {
-            cx.send_remote(Via::To(node), None, &Remote::FansOut);
+            cx.send_remote(Via::To(node), None, &Remote::Notice(Notice::FansOut));
         }
     }
 

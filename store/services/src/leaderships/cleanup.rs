@@ -1,6 +1,6 @@
 //! Waits until all shards here have dropped an announcement. Only then may the range's next leadership begin.
 
-use super::LeadershipMessage;
+use super::{Announcement, LeadershipMessage};
 use crate::context::Context;
 use bifro_core::ids::RangeIdx;
 use litemap::LiteMap;
@@ -15,7 +15,7 @@ pub(super) struct Cleanup {
 impl Cleanup {
     pub(super) fn end_leadership(&mut self, cx: &mut Context, range: RangeIdx, term: u64) {
         self.ended.insert(range, cx.layout.shards);
-        cx.out.broadcast(LeadershipMessage::Ends { range, term });
+        cx.out.broadcast(LeadershipMessage::Announcement(Announcement::Ends { range, term }));
     }
 
     /// Whether some shard here has not yet seen the end of the range's previous leadership.

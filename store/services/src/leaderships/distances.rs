@@ -3,7 +3,7 @@
 //! Each change of a range waits for the round trip from its leader to a majority of the voters. A node cannot tell
 //! whether it is far away itself, or whether all are. So each node that has a distant peer reports its round trips.
 
-use super::LeadershipMessage;
+use super::{LeadershipMessage, Notice};
 use crate::context::Context;
 use crate::wire::Remote;
 use bifro_core::ids::NodeId;
@@ -67,9 +67,13 @@ impl Distances {
         let round_trips_ms = Vec::from_iter(known.filter_map(|(node, samples)| Some((node.0, *samples.iter().min()?))));
         if round_trips_ms.iter().any(|&(_, ms)| u32::from(ms) > NEGLIGIBLE_MS) {
             for node in cx.links.up() {
-                cx.send_remote(Via::To(node), None, &Remote::Distances { round_trips_ms: round_trips_ms.clone() });
+                cx.send_remote(
+                    Via::To(node),
+                    None,
+                    &Remote::Notice(Notice::Distances { round_trips_ms: round_trips_ms.clone() }),
+                );
             }
-            cx.out.broadcast(LeadershipMessage::Distances { node: cx.links.nodes().me, round_trips_ms });
+            cx.out.broadcast(LeadershipMessage::own(cx, Notice::Distances { round_trips_ms }));
         }
     }
 

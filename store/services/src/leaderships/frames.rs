@@ -5,7 +5,24 @@ use crate::context::Context;
 use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeId, RangeIdx, ShardId};
 use bifro_core::ports::Via;
+use bifro_core::wire::{Sink, Source, Wire};
 use bifro_store::host::Frame;
+
+/// A frame of the host, which has a wire format of its own.
+#[derive(Debug)]
+pub(crate) struct RaftFrame(pub(crate) Frame);
+
+impl Wire for RaftFrame {
+    fn put(&self, out: &mut impl Sink) {
+        let written = postcard::serialize_with_flavor(&self.0, std::mem::take(out.buffer()));
+        *out.buffer() = written.expect("plain values can be serialised");
+    }
+
+    /// The frame is the last field of its message.
+    fn take(from: &mut impl Source) -> Option<Self> {
+        postcard::from_bytes_exact(from.bytes(from.rest().len())?).ok().map(Self)
+    }
+}
 
 pub(super) fn send_frames(cx: &mut Context) {
     let Some(host) = &mut cx.host else { return };
@@ -13,7 +30,7 @@ pub(super) fn send_frames(cx: &mut Context) {
         // A restarted node may be listed twice. The latest process has the highest index.
         let processes = cx.links.nodes().others.iter().filter(|node| node.id == to);
         if let Some(node) = processes.map(|node| node.idx).max() {
-            cx.send_remote_in(lane, Via::To(node), None, &Remote::Replicate(frame));
+            cx.send_remote_in(lane, Via::To(node), None, &Remote::Replicate(RaftFrame(frame)));
         }
     }
 }

@@ -4,9 +4,9 @@
 //! hold ends when the shard knows that the old leader has gone, because that node would refuse messages until then, and
 //! when its connections have reattached to the new leader.
 
-use super::LeadershipMessage;
 use super::announcer::Announcer;
 use super::table::LeaderTable;
+use super::{LeadershipMessage, Notice};
 use crate::context::Context;
 use crate::inbox::InboxService;
 use crate::links::Peer;
@@ -125,8 +125,10 @@ impl Holds {
                 Awaited::Requests if inbox.client().is_settled(range) => {
                     hold.awaited = Awaited::Nothing;
                     match leader {
-                        NodeIdx::HERE => cx.out.send_to_range(range, LeadershipMessage::Settled { range, round }),
-                        _ => cx.send_remote(Via::To(leader), None, &Remote::Settled { range: range.0, round }),
+                        NodeIdx::HERE => {
+                            cx.out.send_to_range(range, LeadershipMessage::own(cx, Notice::Settled { range, round }))
+                        }
+                        _ => cx.send_remote(Via::To(leader), None, &Remote::Notice(Notice::Settled { range, round })),
                     }
                 }
                 _ => {}

@@ -1,36 +1,65 @@
-//! Messages about leaderships between the shards of a node.
+//! Messages about leaderships, between the shards of a node and between nodes.
 
+use crate::context::Context;
 use crate::links::Peer;
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx};
+use bifro_core::wire;
 use bifro_store::host::Frame;
+
+wire!(
+    /// What the leader of a range tells all shards of its node. Each passes it on to the peers whose links arrive there.
+    #[derive(Clone, Copy, Debug)]
+    pub enum Announcement {
+        /// The node leads the range. A peer answers `Follows`.
+        Leads { range: RangeIdx, term: u64 },
+        /// That leadership is over. A shard of the same node answers [`LeadershipMessage::Ended`].
+        Ends { range: RangeIdx, term: u64 },
+        /// The node prepares the transfer of the range. Answered by `Settled`.
+        Hold { range: RangeIdx, round: u64 },
+        /// The node keeps the range after all.
+        Release { range: RangeIdx },
+    }
+);
+
+wire!(
+    /// What a shard tells the nodes that lead ranges, or may lead them.
+    #[derive(Clone, Debug)]
+    pub enum Notice {
+        /// Acknowledges the oldest unacknowledged `Leads` of this link.
+        Follows,
+        /// The sender and its peers hold their messages for the range, and none is on the way.
+        Settled { range: RangeIdx, round: u64 },
+        /// Broadcasts wait to be stored on the sender's shard. It is repeated while they do.
+        FansOut,
+        /// The sender's shard is reading standbys or fetching routes, or stops. It is repeated while it does.
+        Cold,
+        /// The sender is about to end, and must get no range.
+        Stops,
+        /// The round trips from the sender to other nodes, by their ids. It is repeated while one of them is long.
+        Distances { round_trips_ms: Vec<(u64, u16)> },
+    }
+);
 
 /// A message about leaderships between two shards of a node.
 #[derive(Clone, Debug)]
 pub enum LeadershipMessage {
-    /// To all shards: this node leads the range.
-    Leads { range: RangeIdx, term: u64 },
-    /// To all shards: that leadership is over. Answered by `Ended`.
-    Ends { range: RangeIdx, term: u64 },
+    /// To all shards, about a range of this node.
+    Announcement(Announcement),
+    /// From the process `nonce` of a node. For this node, the nonce is 0.
+    Notice { node: NodeId, nonce: u64, notice: Notice },
     /// The sender has dropped the announcement.
     Ended { range: RangeIdx },
-    /// To all shards: this node prepares the transfer of the range. Answered by `Settled`.
-    Hold { range: RangeIdx, round: u64 },
-    /// The sender and its peers hold their messages for the range, and none is on the way.
-    Settled { range: RangeIdx, round: u64 },
-    /// To all shards: this node keeps the range after all.
-    Release { range: RangeIdx },
     /// To all shards: drop the announcements of a dead node.
     Forget { node: NodeIdx },
     /// To all shards: the link from a peer has ended.
     OwnersLost { peer: Peer },
-    /// To all shards: broadcasts wait to be stored on some shard of the cluster.
-    FansOut,
-    /// To all shards: another node is reading standbys or fetching routes.
-    Cold { node: NodeId },
-    /// To all shards: this process of another node is about to end.
-    Stops { node: NodeId, nonce: u64 },
-    /// To all shards: the round trips from a node to others, by their ids.
-    Distances { node: NodeId, round_trips_ms: Vec<(u64, u16)> },
     /// Raft messages from another node, for the receiver's host.
     Frame { from: NodeId, frame: Frame },
+}
+
+impl LeadershipMessage {
+    /// A notice from this shard.
+    pub(super) fn own(cx: &Context, notice: Notice) -> Self {
+        Self::Notice { node: cx.links.nodes().me, nonce: 0, notice }
+    }
 }

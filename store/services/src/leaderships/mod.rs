@@ -45,9 +45,9 @@ mod transfers;
 mod warmth;
 
 pub(crate) use balancer::is_slow;
-pub(crate) use frames::route_frame;
+pub(crate) use frames::{RaftFrame, route_frame};
 pub use lifecycle::FindTenant;
-pub(crate) use message::LeadershipMessage;
+pub(crate) use message::{Announcement, LeadershipMessage, Notice};
 pub(crate) use placement::{first_leader, founding, likely_replicas};
 pub(crate) use transfers::Urgency;
 
@@ -57,12 +57,10 @@ use super::inbox::InboxService;
 use super::leases::RangeCells;
 use super::links::Peer;
 use super::ranges::inbox_range;
-use super::wire::Remote;
 use announcer::Announcer;
 use balancer::Balancer;
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::ROUTE_LEASE;
 use bifro_core::timing::TRANSFER_CHECK_INTERVAL;
@@ -264,7 +262,7 @@ impl Leaderships {
         inbox.serve(cx, range, term);
         self.balancer.run_soon();
         tracing::info!(range = range.0, term, sessions = inbox.table(cx, range).totals().inboxes, "leads");
-        cx.out.broadcast(LeadershipMessage::Leads { range, term });
+        cx.out.broadcast(LeadershipMessage::Announcement(Announcement::Leads { range, term }));
     }
 
     pub(crate) fn handle(
@@ -277,32 +275,21 @@ impl Leaderships {
         message: LeadershipMessage,
     ) {
         match message {
-            LeadershipMessage::Leads { range, term } => {
-                if from == cx.layout.shard {
-                    inbox.table_mut(cx, range).expect_owners(now);
-                    inbox.table_mut(cx, range).review_owners(now, self.graces.at(cx, now, range));
+            LeadershipMessage::Announcement(announcement) => self.announce(cx, now, inbox, from, announcement),
+            LeadershipMessage::Notice { node, nonce, notice } => match notice {
+                Notice::Settled { range, round } => self.balancer.transfers.handle_settled(range, round),
+                Notice::FansOut => self.balancer.handle_fanout(now),
+                Notice::Cold => self.balancer.cold.handle_report(now, node),
+                Notice::Stops => self.balancer.transfers.handle_stop(node, nonce),
+                Notice::Distances { round_trips_ms } => {
+                    self.balancer.distances.handle_report(now, node, round_trips_ms)
                 }
-                self.table.add(cx, now, inbox, range, NodeIdx::HERE, term);
-                self.announcer.announce(cx, self.table.changes(), range, term);
-            }
-            LeadershipMessage::Ends { range, term } => {
-                self.table.remove(cx, now, inbox, range, NodeIdx::HERE, term);
-                cx.out.send(from, LeadershipMessage::Ended { range });
-                self.announcer.pass_on(cx, &Remote::Ends { range: range.0, term });
-            }
+                Notice::Follows => unreachable!("it stays on the shard where its link arrives"),
+            },
             LeadershipMessage::Ended { range } => {
                 if self.cleanup.handle_ended(range) {
                     self.lifecycle.begin_load(cx, inbox, range);
                 }
-            }
-            LeadershipMessage::Hold { range, round } => {
-                self.announcer.pass_on(cx, &Remote::Hold { range: range.0, round });
-                self.hold(now, inbox, range, NodeIdx::HERE, round);
-            }
-            LeadershipMessage::Settled { range, round } => self.balancer.transfers.handle_settled(range, round),
-            LeadershipMessage::Release { range } => {
-                self.announcer.pass_on(cx, &Remote::Release { range: range.0 });
-                self.holds.release(range, NodeIdx::HERE);
             }
             LeadershipMessage::Forget { node } => {
                 // The sender may learn late that a node was wrongly declared dead. If the node is back, it would not
@@ -313,17 +300,58 @@ impl Leaderships {
                 }
             }
             LeadershipMessage::OwnersLost { peer } => self.lose_owners(cx, now, inbox, dist, peer),
-            LeadershipMessage::FansOut => self.balancer.handle_fanout(now),
-            LeadershipMessage::Distances { node, round_trips_ms } => {
-                self.balancer.distances.handle_report(now, node, round_trips_ms)
-            }
-            LeadershipMessage::Cold { node } => self.balancer.cold.handle_report(now, node),
-            LeadershipMessage::Stops { node, nonce } => self.balancer.transfers.handle_stop(node, nonce),
             LeadershipMessage::Frame { from, frame } => {
                 if let Some(host) = &mut cx.host {
                     host.receive(now, from, frame);
                 }
             }
+        }
+    }
+
+    /// Follows an announcement of the shard `from` of this node, and passes it on to the peers of this shard.
+    fn announce(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        from: ShardId,
+        announcement: Announcement,
+    ) {
+        match announcement {
+            Announcement::Leads { range, term } => {
+                if from == cx.layout.shard {
+                    inbox.table_mut(cx, range).expect_owners(now);
+                    inbox.table_mut(cx, range).review_owners(now, self.graces.at(cx, now, range));
+                }
+                self.follow(cx, now, inbox, NodeIdx::HERE, announcement);
+                self.announcer.announce(cx, self.table.changes(), range, term);
+            }
+            Announcement::Ends { range, .. } => {
+                self.follow(cx, now, inbox, NodeIdx::HERE, announcement);
+                cx.out.send(from, LeadershipMessage::Ended { range });
+                self.announcer.pass_on(cx, announcement);
+            }
+            Announcement::Hold { .. } | Announcement::Release { .. } => {
+                self.announcer.pass_on(cx, announcement);
+                self.follow(cx, now, inbox, NodeIdx::HERE, announcement);
+            }
+        }
+    }
+
+    /// Follows an announcement of a node, which may be this one.
+    pub(crate) fn follow(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        node: NodeIdx,
+        announcement: Announcement,
+    ) {
+        match announcement {
+            Announcement::Leads { range, term } => self.table.add(cx, now, inbox, range, node, term),
+            Announcement::Ends { range, term } => self.table.remove(cx, now, inbox, range, node, term),
+            Announcement::Hold { range, round } => self.hold(now, inbox, range, node, round),
+            Announcement::Release { range } => self.holds.release(range, node),
         }
     }
 
@@ -349,45 +377,16 @@ impl Leaderships {
         }
     }
 
-    /// Handles an announcement or an acknowledgement from another node. Call [`acknowledge`] afterwards.
-    pub(crate) fn receive_remote(
-        &mut self,
-        cx: &mut Context,
-        now: Instant,
-        inbox: &mut InboxService,
-        via: Via,
-        message: &Remote,
-    ) {
-        match (via, message) {
-            (Via::To(node), &Remote::Leads { range, term }) => {
-                self.table.add(cx, now, inbox, RangeIdx(range), node, term);
-            }
-            (Via::To(node), &Remote::Ends { range, term }) => {
-                self.table.remove(cx, now, inbox, RangeIdx(range), node, term);
-            }
-            (Via::From(node, shard), Remote::Follows) => self.announcer.handle_follows(Peer { node, shard }),
-            (Via::To(node), &Remote::Hold { range, round }) => self.hold(now, inbox, RangeIdx(range), node, round),
-            (Via::To(node), &Remote::Release { range }) => self.holds.release(RangeIdx(range), node),
-            (Via::From(node, shard), &Remote::Settled { range, round }) => {
-                self.holds.peer_settled(Peer { node, shard }, RangeIdx(range), round);
-            }
-            (Via::From(..), Remote::FansOut) => cx.out.broadcast(LeadershipMessage::FansOut),
-            (Via::From(node, _), Remote::Cold) => {
-                if let Some(node) = cx.links.nodes().get(node).map(|node| node.id) {
-                    cx.out.broadcast(LeadershipMessage::Cold { node });
+    /// Takes the notice of a peer whose link arrives at this shard.
+    pub(crate) fn receive_notice(&mut self, cx: &mut Context, peer: Peer, notice: Notice) {
+        match notice {
+            Notice::Follows => self.announcer.handle_follows(peer),
+            Notice::Settled { range, round } => self.holds.peer_settled(peer, range, round),
+            notice => {
+                if let Some(node) = cx.links.nodes().get(peer.node) {
+                    cx.out.broadcast(LeadershipMessage::Notice { node: node.id, nonce: node.nonce, notice });
                 }
             }
-            (Via::From(node, _), Remote::Distances { round_trips_ms }) => {
-                if let Some(node) = cx.links.nodes().get(node).map(|node| node.id) {
-                    cx.out.broadcast(LeadershipMessage::Distances { node, round_trips_ms: round_trips_ms.clone() });
-                }
-            }
-            (Via::From(node, _), Remote::Stops) => {
-                if let Some(node) = cx.links.nodes().get(node) {
-                    cx.out.broadcast(LeadershipMessage::Stops { node: node.id, nonce: node.nonce });
-                }
-            }
-            _ => {}
         }
     }
 
@@ -459,24 +458,4 @@ impl Leaderships {
     pub(crate) fn describe(&self) -> String {
         format!("unled {:?}, {}", self.table.unled_ranges().collect::<Vec<_>>(), self.lifecycle.describe())
     }
-}
-
-/// Acknowledges an announcement, also on a node without [`Leaderships`]. Returns false if the message
-/// came over the wrong link.
-pub(crate) fn acknowledge(cx: &mut Context, via: Via, message: &Remote) -> bool {
-    match (via, message) {
-        (Via::To(_), Remote::Leads { .. }) => cx.send_remote(via, None, &Remote::Follows),
-        (
-            Via::From(..),
-            Remote::Follows
-            | Remote::FansOut
-            | Remote::Cold
-            | Remote::Distances { .. }
-            | Remote::Stops
-            | Remote::Settled { .. },
-        )
-        | (Via::To(_), Remote::Ends { .. } | Remote::Hold { .. } | Remote::Release { .. }) => {}
-        _ => return false,
-    }
-    true
 }

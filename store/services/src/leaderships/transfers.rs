@@ -14,7 +14,7 @@
 //!
 //! Safety does not rest on these stages. A transfer that skips them is a failover.
 
-use super::LeadershipMessage;
+use super::{Announcement, LeadershipMessage};
 use crate::context::Context;
 use crate::inbox::InboxService;
 use crate::mutation::Mutation;
@@ -215,7 +215,7 @@ impl Transfer {
     fn ask_to_hold(&mut self, cx: &mut Context, last_round: &mut u64) {
         *last_round += 1;
         (self.round, self.awaited) = (*last_round, cx.layout.shards);
-        cx.out.broadcast(LeadershipMessage::Hold { range: self.range, round: self.round });
+        cx.out.broadcast(LeadershipMessage::Announcement(Announcement::Hold { range: self.range, round: self.round }));
     }
 
     fn elect(&self, cx: &mut Context, now: Instant) -> Stage {
@@ -244,5 +244,5 @@ impl Transfer {
 /// This node goes on leading a range.
 fn keep(cx: &mut Context, inbox: &mut InboxService, range: RangeIdx) {
     inbox.table_mut(cx, range).cancel_transfer();
-    cx.out.broadcast(LeadershipMessage::Release { range });
+    cx.out.broadcast(LeadershipMessage::Announcement(Announcement::Release { range }));
 }

@@ -1,5 +1,6 @@
 //! Tracks which nodes still read their standbys or fetch routes. They would need longer to take a range over.
 
+use super::Notice;
 use crate::context::Context;
 use crate::dist::DistService;
 use crate::wire::Remote;
@@ -34,9 +35,9 @@ pub(super) fn report(cx: &mut Context, dist: &mut DistService, is_stopping: bool
     let is_fetching = dist.ranges(cx).is_some_and(|ranges| ranges.is_fetching());
     if is_stopping || is_fetching || cx.host.as_ref().is_some_and(Host::is_warming) {
         for node in cx.links.up() {
-            cx.send_remote(Via::To(node), None, &Remote::Cold);
+            cx.send_remote(Via::To(node), None, &Remote::Notice(Notice::Cold));
             if is_stopping {
-                cx.send_remote(Via::To(node), None, &Remote::Stops);
+                cx.send_remote(Via::To(node), None, &Remote::Notice(Notice::Stops));
             }
         }
     }

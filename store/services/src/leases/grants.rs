@@ -1,6 +1,7 @@
 //! The leases that a shard has granted on its own routes.
 
 use crate::context::Context;
+use crate::dist::FromExporter;
 use crate::links::NodeList;
 use crate::wire::Remote;
 use bifro_core::ids::NodeIdx;
@@ -35,7 +36,7 @@ impl Grants {
             cx.links.hear(now, node);
             if cx.links.is_up(node) {
                 self.granted_at.insert(node, now);
-                cx.send_remote(Via::To(node), None, &Remote::LeaseGranted { at });
+                cx.send_remote(Via::To(node), None, &Remote::FromExporter(FromExporter::LeaseGranted { at }));
             }
         }
         has_requests

@@ -32,6 +32,7 @@ pub(crate) use cells::RangeCells;
 pub(crate) use grants::Grants;
 
 use super::context::Context;
+use super::dist::FromImporter;
 use super::links::{Links, Peer};
 use super::wire::Remote;
 use bifro_core::ids::{NodeIdx, ShardId};
@@ -232,7 +233,7 @@ impl Leases {
             // The end of the previous link was not reported.
             self.report(cx, peer, SyncState::Unsynced);
         }
-        cx.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
+        cx.send_remote(peer.via(), None, &Remote::FromImporter(FromImporter::RenewLease { at: now.as_micros() }));
     }
 
     pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
@@ -265,7 +266,7 @@ impl Leases {
         }
         self.renew_at = (!self.held.is_empty()).then_some(next_renewal(now));
         for peer in self.held.keys().filter(|_| !self.is_retiring) {
-            cx.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
+            cx.send_remote(peer.via(), None, &Remote::FromImporter(FromImporter::RenewLease { at: now.as_micros() }));
         }
     }
 

@@ -17,10 +17,10 @@
 //! Equal digests mean equal contents, whichever ranges they come from. So nodes that divide topics differently, as
 //! those without storage do, still converge: they offer everything.
 
-use super::RetainService;
 use super::paging::{Item, Purpose};
+use super::{Offer, ReplicaRequest, RetainService};
 use crate::context::Context;
-use crate::wire::{Offer, Remote};
+use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
 use bifro_core::ports::{Lane, Via};
 use bifro_core::roles::Roles;
@@ -139,7 +139,12 @@ impl RetainService {
         for Item { tenant, replica } in items {
             let Some(replica) = replica.map(|replica| replica.encode(now)) else { continue };
             bytes += replica.len();
-            cx.send_remote_in(Lane::Bulk, via, Some(tenant), &Remote::Retain { token: None, replica });
+            cx.send_remote_in(
+                Lane::Bulk,
+                via,
+                Some(tenant),
+                &Remote::ReplicaRequest(ReplicaRequest::Retain { token: None, replica }),
+            );
         }
         comparison.resumes_at = cx.host.as_ref().and_then(|host| host.charge_move(now, bytes));
         if !comparison.listings.is_empty() {
@@ -148,15 +153,15 @@ impl RetainService {
             for range in comparison.ranges.split_off(comparison.ranges.len().saturating_sub(STEP_RANGES)) {
                 let digests = self.table(cx, range).digests().0.to_vec();
                 bytes += size_of_val(&*digests);
-                cx.send_remote(via, None, &Remote::Digests { range: range.0, digests });
+                cx.send_remote(via, None, &Remote::ReplicaRequest(ReplicaRequest::Digests { range: range.0, digests }));
             }
         } else if comparison.wanted.is_empty() {
-            cx.send_remote(via, None, &Remote::RetainedSynced);
+            cx.send_remote(via, None, &Remote::ReplicaRequest(ReplicaRequest::RetainedSynced));
             self.compared.insert(node);
             self.freshness.note_offered(&cx.links, now, node);
             return;
         }
-        cx.send_remote(via, None, &Remote::StepSent);
+        cx.send_remote(via, None, &Remote::ReplicaRequest(ReplicaRequest::StepSent));
         comparison.in_flight = Some((bytes, now));
         self.comparisons.insert(node, comparison);
     }
@@ -173,7 +178,7 @@ impl RetainService {
                 visited += 1;
                 if listing.is_listed[usize::from(bucket_of(topic))] {
                     bytes += topic.len();
-                    offers.entry(tenant).or_default().push(Offer::new(topic, version));
+                    offers.entry(tenant).or_default().push((topic.to_owned(), version));
                 }
                 ControlFlow::Continue(())
             });
@@ -184,7 +189,7 @@ impl RetainService {
             listings.pop_front();
         }
         for (tenant, offers) in offers {
-            cx.send_remote(via, Some(tenant), &Remote::Offer { offers });
+            cx.send_remote(via, Some(tenant), &Remote::ReplicaRequest(ReplicaRequest::Offer { offers }));
         }
         bytes
     }

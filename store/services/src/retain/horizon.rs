@@ -4,16 +4,15 @@
 //! such a message when it is offered. The answer is `Deleted` in place of `Want`. The offering node deletes its copy,
 //! and tells all retain nodes, because a new one may have taken the message from it.
 
-use super::{RetainMessage, RetainService, retain_nodes};
+use super::{Offer, ReplicaAnswer, ReplicaRequest, RetainMessage, RetainService, retain_nodes};
 use crate::context::Context;
 use crate::links::Peer;
-use crate::wire::{Offer, Remote};
+use crate::wire::Remote;
 use bifro_core::ids::{RangeIdx, ShardId, TenantIdx};
 use bifro_core::ports::{Flush, Lane, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::version::LinkVersion;
-use bifro_range::retain::Version;
 use std::time::Duration;
 
 /// How often the ranges note with which nodes they are in step.
@@ -39,7 +38,7 @@ impl RetainService {
         cx: &mut Context,
         (from, peer): (ShardId, Peer),
         (range, tenant): (RangeIdx, TenantIdx),
-        offers: Vec<(String, Version)>,
+        offers: Vec<Offer>,
     ) {
         let table = self.table(cx, range);
         // A node of release 0.5 would keep its copy, and the nodes would differ for ever.
@@ -52,11 +51,12 @@ impl RetainService {
                 topics.push(topic);
             }
         }
+        let to_peer = |answer| RetainMessage::ToPeer { peer, generation: None, tenant: Some(tenant), answer };
         if !topics.is_empty() {
-            cx.out.send(from, RetainMessage::Wanted { peer, tenant, topics });
+            cx.out.send(from, to_peer(ReplicaAnswer::Want { topics }));
         }
         if !deleted.is_empty() {
-            cx.out.send(from, RetainMessage::Deleted { peer, tenant, offers: deleted });
+            cx.out.send(from, to_peer(ReplicaAnswer::Deleted { offers: deleted }));
         }
     }
 
@@ -64,14 +64,15 @@ impl RetainService {
     pub(super) fn delete_offered(&mut self, cx: &mut Context, now: Instant, tenant: TenantIdx, offers: &[Offer]) {
         let Some(of) = cx.tenants.get(tenant).cloned() else { return };
         let nodes: Vec<_> = cx.links.up().into_iter().filter(|&it| cx.links.node_has_role(it, Roles::RETAIN)).collect();
-        for offer in offers {
-            let range = cx.layout.range_of(&of, &offer.topic);
+        for (topic, version) in offers {
+            let range = cx.layout.range_of(&of, topic);
             if cx.layout.home(range) != cx.layout.shard {
                 continue;
             }
             self.write(cx, now, range, Flush::Awaited, |table, cx, _, _| {
-                let Some(tombstone) = table.delete_version(tenant, &offer.topic, offer.version()) else { return };
-                let message = Remote::Retain { token: None, replica: tombstone.encode(now) };
+                let Some(tombstone) = table.delete_version(tenant, topic, *version) else { return };
+                let message =
+                    Remote::ReplicaRequest(ReplicaRequest::Retain { token: None, replica: tombstone.encode(now) });
                 // In the lane of comparisons, it cannot overtake the message that it deletes.
                 nodes.iter().for_each(|&node| cx.send_remote_in(Lane::Bulk, Via::To(node), Some(tenant), &message));
             });

@@ -4,37 +4,26 @@
 //! nodes choose different ones. If the link ends before the answer, the next retain node is asked. A search then starts
 //! over, and a message is set again, as a publisher without an answer would do. Results come in chunks, one at a time.
 
+use crate::completions;
 use crate::context::Context;
 use crate::wire::Remote;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, TenantIdx, keyed_hash};
 use bifro_core::nodes::Node;
-use bifro_core::ports::{Completion, PortError, RetainWrite, RetainedMessage, Via};
+use bifro_core::ports::{Completion, Flush, PortError, RetainAnswer, RetainRequest, RetainedMessage, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::traffic::Service;
-use bifro_core::version::LinkVersion;
-use bifro_range::retain::{Replica, Version};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a lookup waits for a reachable retain node. Publishers give up at about the same time.
 const RETAIN_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An operation requested by a client of this shard.
-#[derive(Debug)]
-pub(super) enum Operation {
-    /// Set or clear a message.
-    Set(RetainWrite),
-    /// Find the messages that match a filter.
-    Find(Arc<str>),
-}
-
 #[derive(Debug)]
 struct Lookup {
     tenant: TenantIdx,
-    operation: Operation,
+    request: RetainRequest,
     found: Vec<RetainedMessage>,
 }
 
@@ -55,30 +44,28 @@ impl Lookups {
         now: Instant,
         req: ReqId,
         tenant: TenantIdx,
-        operation: Operation,
+        mut request: RetainRequest,
     ) {
-        self.waiting.push_back((now + RETAIN_NODE_TIMEOUT, req, Lookup { tenant, operation, found: Vec::new() }));
+        match &mut request {
+            RetainRequest::Set(write) => {
+                write.retained.message = write.retained.message.unloaded();
+                write.flush = Flush::Awaited;
+            }
+            // The session has come from a retain node. A remote lookup cannot begin in the middle.
+            RetainRequest::Find { rest, .. } => *rest = None,
+        }
+        self.waiting.push_back((now + RETAIN_NODE_TIMEOUT, req, Lookup { tenant, request, found: Vec::new() }));
         self.send_waiting(cx, now);
     }
 
     /// Sends the lookups that have no retain node yet, if one is reachable.
     pub(super) fn send_waiting(&mut self, cx: &mut Context, now: Instant) {
         while let Some(node) = self.waiting.front().and_then(|(_, _, lookup)| choose_retain_node(cx, lookup.tenant))
-            && let Some((_, ReqId(req), lookup)) = self.waiting.pop_front()
+            && let Some((_, req, lookup)) = self.waiting.pop_front()
         {
-            let message = match &lookup.operation {
-                Operation::Set(RetainWrite { retained, lost_at, .. }) => {
-                    let retained = RetainedMessage { message: retained.message.unloaded(), ..retained.clone() };
-                    let replica = Replica { retained, version: Version::OLDEST }.encode(now);
-                    match lost_at.filter(|_| cx.links.version(node) >= LinkVersion::V0_6) {
-                        Some(at) => Remote::SetLateWill { req, replica, lost_for_us: now.since(at).as_micros() as u64 },
-                        None => Remote::SetRetained { req, replica },
-                    }
-                }
-                Operation::Find(filter) => Remote::FindRetained { req, filter: filter.to_string() },
-            };
-            cx.send_remote(Via::To(node), Some(lookup.tenant), &message);
-            self.sent.insert(ReqId(req), (node, lookup));
+            let message = Remote::RetainRequest { req, request: lookup.request.clone() };
+            cx.send_remote_at(now, Via::To(node), Some(lookup.tenant), &message);
+            self.sent.insert(req, (node, lookup));
         }
     }
 
@@ -96,55 +83,46 @@ impl Lookups {
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         while let Some((_, req, lookup)) = self.waiting.pop_front_if(|(deadline, ..)| *deadline <= now) {
-            match lookup.operation {
-                Operation::Set(_) => {
-                    cx.out.complete(Completion::RetainSet { req, result: Err(PortError::Unavailable) });
-                }
-                Operation::Find(filter) => {
+            let answer = match lookup.request {
+                RetainRequest::Set(_) => RetainAnswer::Set(Err(PortError::Unavailable)),
+                RetainRequest::Find { filter, .. } => {
                     let detail =
                         "retained messages were not delivered: no node that stores them (roles.retain) can be reached";
                     let event = Event::of(EventKind::MatchRetainError, None, detail).on(&filter);
                     cx.out.complete(Completion::Event(event));
-                    cx.out.complete(if cx.links.any_has_role(Roles::RETAIN) {
-                        Completion::RetainedUnavailable { req }
+                    if cx.links.any_has_role(Roles::RETAIN) {
+                        RetainAnswer::Unavailable
                     } else {
-                        Completion::Retained { req, messages: Vec::new(), rest: None }
-                    });
+                        RetainAnswer::Found { messages: Vec::new(), rest: None }
+                    }
                 }
-            }
+            };
+            cx.out.complete(completions::retain(req, answer));
         }
     }
 
-    /// Returns false if the answer is invalid.
-    pub(super) fn receive_answer(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, answer: Remote) -> bool {
-        match answer {
-            Remote::RetainedSet { req, is_refused } => {
-                let result = if is_refused { Err(PortError::QuotaExceeded) } else { Ok(()) };
-                self.finish_set(cx, node, ReqId(req), result);
-            }
-            Remote::WillOutdated { req } => self.finish_set(cx, node, ReqId(req), Err(PortError::NotOwner)),
-            Remote::FoundRetained { req, more, replicas } => {
-                let Some(lookup) = self.sent_to(node, ReqId(req)) else { return true };
-                for replica in &replicas {
-                    let Ok(replica) = Replica::decode(replica, now) else { return false };
-                    lookup.found.push(replica.retained);
-                }
-                if let Some(key) = more {
-                    cx.send_remote(Via::To(node), None, &Remote::FindOn { key });
-                } else if let Some((_, lookup)) = self.sent.remove(&ReqId(req)) {
-                    cx.out.complete(Completion::Retained { req: ReqId(req), messages: lookup.found, rest: None });
-                }
-            }
-            _ => return false,
+    /// Keeps the first messages of a result, and asks for the next ones.
+    pub(super) fn receive_chunk(
+        &mut self,
+        cx: &mut Context,
+        node: NodeIdx,
+        req: ReqId,
+        key: u64,
+        messages: Vec<RetainedMessage>,
+    ) {
+        if let Some(lookup) = self.sent_to(node, req) {
+            lookup.found.extend(messages);
+            cx.send_remote(Via::To(node), None, &Remote::FindOn { key });
         }
-        true
     }
 
-    fn finish_set(&mut self, cx: &mut Context, node: NodeIdx, req: ReqId, result: Result<(), PortError>) {
-        if self.sent_to(node, req).is_some() {
-            self.sent.remove(&req);
-            cx.out.complete(Completion::RetainSet { req, result });
+    pub(super) fn receive_answer(&mut self, cx: &mut Context, node: NodeIdx, req: ReqId, mut answer: RetainAnswer) {
+        let Some(lookup) = self.sent_to(node, req) else { return };
+        if let RetainAnswer::Found { messages, .. } = &mut answer {
+            messages.splice(..0, lookup.found.drain(..));
         }
+        self.sent.remove(&req);
+        cx.out.complete(completions::retain(req, answer));
     }
 
     fn sent_to(&mut self, node: NodeIdx, req: ReqId) -> Option<&mut Lookup> {

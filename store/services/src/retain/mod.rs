@@ -28,18 +28,19 @@ mod summary;
 
 #[cfg(test)]
 pub(super) use anti_entropy::{STEP_BYTES, STEP_TOPICS};
-pub(crate) use message::RetainMessage;
+pub(crate) use message::{ReplicaAnswer, ReplicaRequest, RetainMessage};
 pub(crate) use summary::Summaries;
 
 use super::blobs::{self, Need, Waiter};
+use super::completions;
 use super::context::{Context, Layout};
 use super::ranges::RangeSet;
-use super::wire::{Offer, Remote};
+use super::wire::Remote;
 use anti_entropy::Comparison;
 use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
-use bifro_core::ports::{Completion, Flush, RetainWrite, RetainedRest};
+use bifro_core::ports::{Flush, RetainAnswer, RetainRequest, RetainWrite};
 use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -49,8 +50,8 @@ use branches::Branches;
 use conversion::Conversion;
 use freshness::Freshness;
 use litemap::LiteMap;
-use lookups::{Lookups, Operation};
-use message::Progress;
+use lookups::Lookups;
+use message::{Offer, Progress};
 use paging::Paging;
 use ranges::SearchBudget;
 use replication::Replication;
@@ -123,36 +124,24 @@ impl RetainService {
         }
     }
 
-    pub(crate) fn set(&mut self, cx: &mut Context, now: Instant, req: ReqId, tenant: &TenantCtx, write: RetainWrite) {
-        if cx.links.has_role(Roles::RETAIN) {
-            send_set(cx, req, tenant, write);
-        } else {
-            self.lookups.start(cx, now, req, tenant.idx, Operation::Set(write));
-        }
-    }
-
-    pub(crate) fn find(&mut self, cx: &mut Context, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str) {
-        if cx.links.has_role(Roles::RETAIN) {
-            self.start_search(cx, now, req, tenant, filter, FindLimits::of(&tenant.settings));
-        } else {
-            self.lookups.start(cx, now, req, tenant.idx, Operation::Find(filter.into()));
-        }
-    }
-
-    pub(crate) fn find_more(
+    /// Takes a request of the driver.
+    pub(crate) fn ask(
         &mut self,
         cx: &mut Context,
         now: Instant,
         req: ReqId,
-        tenant: TenantIdx,
-        filter: &str,
-        rest: &RetainedRest,
+        tenant: &TenantCtx,
+        request: RetainRequest,
     ) {
-        if cx.links.has_role(Roles::RETAIN) {
-            self.searches.resume(cx, req, tenant, filter.into(), rest);
-        } else {
-            // The session has come from a retain node. A remote lookup cannot begin in the middle.
-            self.lookups.start(cx, now, req, tenant, Operation::Find(filter.into()));
+        match request {
+            request if !cx.links.has_role(Roles::RETAIN) => self.lookups.start(cx, now, req, tenant.idx, request),
+            RetainRequest::Set(write) => send_set(cx, req, tenant, write),
+            RetainRequest::Find { filter, rest: None } => {
+                self.start_search(cx, now, req, tenant, &filter, FindLimits::of(&tenant.settings));
+            }
+            RetainRequest::Find { filter, rest: Some(rest) } => {
+                self.searches.resume(cx, req, tenant.idx, filter.into(), &rest);
+            }
         }
     }
 
@@ -192,11 +181,7 @@ impl RetainService {
         let to = |req| ReplyTo { node: NodeIdx::HERE, shard: from, announcement: 0, req };
         match message {
             RetainMessage::Set { req, range, tenant, write } => self.store(cx, now, to(req), (range, tenant), &write),
-            RetainMessage::Visible { req } => cx.out.complete(Completion::RetainVisible { req }),
-            RetainMessage::SetDone { req, result } => match remote_request_of(req) {
-                Some(key) => self.requests.answer_set(cx, key, result),
-                None => cx.out.complete(Completion::RetainSet { req, result }),
-            },
+            RetainMessage::Answer { req, answer } => self.reply(cx, now, req, answer),
             RetainMessage::Merge { req, range, tenant, replica, flush } => {
                 self.merge(cx, now, req.map(to), (range, tenant), replica, flush)
             }
@@ -204,13 +189,14 @@ impl RetainService {
             RetainMessage::Compare { peer, generation, range, theirs, digests } => {
                 let buckets = self.table(cx, range).digests().differing(&digests);
                 if !buckets.is_empty() {
-                    cx.out.send(from, RetainMessage::Differing { peer, generation, theirs, buckets });
+                    // The peer's next link begins its own comparison.
+                    let (generation, answer) = (Some(generation), ReplicaAnswer::Differing { range: theirs, buckets });
+                    cx.out.send(from, RetainMessage::ToPeer { peer, generation, tenant: None, answer });
                 }
             }
-            RetainMessage::Differing { peer, generation, theirs, buckets } => {
-                // The peer's next link begins its own comparison.
-                if cx.links.generation(peer) == generation {
-                    cx.send_remote(peer.via(), None, &Remote::Differing { range: theirs, buckets });
+            RetainMessage::ToPeer { peer, generation, tenant, answer } => {
+                if generation.is_none_or(|generation| generation == cx.links.generation(peer)) {
+                    cx.send_remote(peer.via(), tenant, &Remote::ReplicaAnswer(answer));
                 }
             }
             RetainMessage::Progress { peer, progress } => {
@@ -225,13 +211,6 @@ impl RetainService {
             RetainMessage::Stepped { peer, step } => self.steps.confirm(cx, peer, step),
             RetainMessage::Offered { peer, range, tenant, offers } => {
                 self.answer_offers(cx, (from, peer), (range, tenant), offers);
-            }
-            RetainMessage::Deleted { peer, tenant, offers } => {
-                let offers = offers.iter().map(|(topic, version)| Offer::new(topic, *version)).collect();
-                cx.send_remote(peer.via(), Some(tenant), &Remote::Deleted { offers });
-            }
-            RetainMessage::Wanted { peer, tenant, topics } => {
-                cx.send_remote(peer.via(), Some(tenant), &Remote::Want { topics });
             }
             RetainMessage::Find { req, range, find, is_later } => self.search(cx, now, to(req), range, *find, is_later),
             RetainMessage::FindAll { req, reach, find } => self.search_all(cx, now, to(req), reach, &find),
@@ -273,10 +252,15 @@ impl RetainService {
         retain_nodes(nodes).map(|node| node.idx).filter(|node| self.compared.contains(node))
     }
 
-    fn answer_search(&mut self, cx: &mut Context, now: Instant, req: ReqId, page: Page) {
+    fn answer_search(&mut self, cx: &mut Context, now: Instant, req: ReqId, Page { messages, rest }: Page) {
+        self.reply(cx, now, req, RetainAnswer::Found { messages, rest });
+    }
+
+    /// Answers the driver, or the node that has asked.
+    fn reply(&mut self, cx: &mut Context, now: Instant, req: ReqId, answer: RetainAnswer) {
         match remote_request_of(req) {
-            Some(key) => self.requests.answer_search(cx, now, key, page),
-            None => cx.out.complete(Completion::Retained { req, messages: page.messages, rest: page.rest }),
+            Some(key) => self.requests.answer(cx, now, key, answer),
+            None => cx.out.complete(completions::retain(req, answer)),
         }
     }
 

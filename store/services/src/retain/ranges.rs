@@ -10,7 +10,7 @@ use crate::ranges::Machine;
 use bifro_core::admin::{RetainedScan, Versioned};
 use bifro_core::ids::{NodeId, NodeIdx, RangeId, RangeIdx, RangeKind, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{Flush, PortError, RetainWrite, RetainedMessage};
+use bifro_core::ports::{Flush, PortError, RetainAnswer, RetainWrite, RetainedMessage};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_core::timing::RETAINED_POSTPONED_MAX;
@@ -233,7 +233,7 @@ impl RetainService {
         });
         // Live subscribers need not wait for the disk. In a cluster they wait for the copies of the other retain nodes.
         if cx.host.is_some() && !cx.links.is_clustered() && !is_outdated {
-            cx.out.send(to.shard, RetainMessage::Visible { req: to.req });
+            cx.out.send(to.shard, RetainMessage::Answer { req: to.req, answer: RetainAnswer::Visible });
         }
     }
 
@@ -335,7 +335,7 @@ impl RetainService {
                 RetainEffect::Stored { token } => self.replication.confirm(cx, token, &[NodeIdx::HERE]),
                 RetainEffect::Merged { to } => cx.out.send(to.shard, RetainMessage::Merged { req: to.req }),
                 RetainEffect::Set { to, result } => {
-                    cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result });
+                    cx.out.send(to.shard, RetainMessage::Answer { req: to.req, answer: RetainAnswer::Set(result) });
                 }
                 RetainEffect::Found { to, tenant, messages, reached } if has_paged_out(&messages) => {
                     let items = messages.into_iter().map(|retained| Item::new(tenant, retained, Version::OLDEST));

@@ -2,16 +2,15 @@
 
 use super::requests::REQUEST_BYTES_MAX;
 use super::steps::{compare_digests, compare_offers, report};
-use super::{Progress, RetainService, send_set};
+use super::{Progress, ReplicaAnswer, ReplicaRequest, RetainService, send_set};
 use crate::context::Context;
 use crate::links::Peer;
 use crate::wire::{Remote, is_filter};
-use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
+use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, ReqId, TenantIdx};
 use bifro_core::pause::Pause;
-use bifro_core::ports::{Flush, RetainWrite, Via};
+use bifro_core::ports::{Flush, RetainRequest, Via};
 use bifro_core::time::{Instant, earlier};
 use bifro_range::retain::{FindLimits, Replica};
-use std::time::Duration;
 
 impl RetainService {
     /// From now on, changes get versions with this node's id.
@@ -40,38 +39,71 @@ impl RetainService {
         message: Remote,
     ) -> bool {
         match (via, tenant, message) {
-            (Via::To(node), None, Remote::Retained { token }) => self.replication.confirm(cx, token, &[node]),
-            (Via::To(node), Some(tenant), Remote::Want { topics }) => self.note_wanted(node, tenant, topics),
-            (Via::To(_), Some(tenant), Remote::Deleted { offers }) => self.delete_offered(cx, now, tenant, &offers),
-            (Via::To(node), None, Remote::Differing { range, buckets }) => {
-                return self.list_buckets(cx, node, RangeIdx(range), &buckets);
+            (Via::From(node, shard), _, Remote::ReplicaRequest(request)) => {
+                return self.receive_replica_request(cx, now, Peer { node, shard }, tenant, request);
             }
-            (Via::To(node), None, Remote::StepAnswered) => self.handle_step_answered(cx, now, node),
-            (Via::To(node), _, answer) => return self.lookups.receive_answer(cx, now, node, answer),
+            (Via::To(node), _, Remote::ReplicaAnswer(answer)) => {
+                return self.receive_replica_answer(cx, now, node, tenant, answer);
+            }
+            (Via::From(node, shard), Some(tenant), Remote::RetainRequest { req, request }) => {
+                return self.serve_request(cx, now, Peer { node, shard }, tenant, req, request);
+            }
             (Via::From(node, shard), None, Remote::FindOn { key }) => {
                 self.requests.send_more(cx, now, &mut self.searches, Peer { node, shard }, key);
             }
-            (Via::From(node, shard), Some(tenant), Remote::Retain { token, replica }) => {
+            (Via::To(node), _, Remote::RetainedChunk { req, key, messages }) => {
+                self.lookups.receive_chunk(cx, node, req, key, messages);
+            }
+            (Via::To(node), _, Remote::RetainAnswer { req, answer }) => {
+                self.lookups.receive_answer(cx, node, req, answer)
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn receive_replica_request(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        peer: Peer,
+        tenant: Option<TenantIdx>,
+        request: ReplicaRequest,
+    ) -> bool {
+        match (tenant, request) {
+            (Some(tenant), ReplicaRequest::Retain { token, replica }) => {
                 let Ok(replica) = Replica::decode(&replica, now) else { return false };
-                self.replication.merge(cx, Peer { node, shard }, tenant, token, replica, Flush::Awaited);
+                self.replication.merge(cx, peer, tenant, token, replica, Flush::Awaited);
             }
-            (Via::From(node, shard), Some(tenant), Remote::RetainLazily { token, replica }) => {
+            (Some(tenant), ReplicaRequest::RetainLazily { token, replica }) => {
                 let Ok(replica) = Replica::decode(&replica, now) else { return false };
-                self.replication.merge(cx, Peer { node, shard }, tenant, Some(token), replica, Flush::Postponed);
+                self.replication.merge(cx, peer, tenant, Some(token), replica, Flush::Postponed);
             }
-            (Via::From(node, shard), Some(tenant), Remote::Offer { offers }) => {
-                compare_offers(cx, Peer { node, shard }, tenant, offers);
+            (Some(tenant), ReplicaRequest::Offer { offers }) => compare_offers(cx, peer, tenant, offers),
+            (None, ReplicaRequest::Digests { range, digests }) => return compare_digests(cx, peer, range, digests),
+            (None, ReplicaRequest::StepSent) => self.steps.begin(cx, peer),
+            (None, ReplicaRequest::RetainedSynced) => report(cx, peer, Progress::Finished),
+            _ => return false,
+        }
+        true
+    }
+
+    fn receive_replica_answer(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        node: NodeIdx,
+        tenant: Option<TenantIdx>,
+        answer: ReplicaAnswer,
+    ) -> bool {
+        match (tenant, answer) {
+            (None, ReplicaAnswer::Retained { token }) => self.replication.confirm(cx, token, &[node]),
+            (None, ReplicaAnswer::Differing { range, buckets }) => {
+                return self.list_buckets(cx, node, RangeIdx(range), &buckets);
             }
-            (Via::From(node, shard), None, Remote::Digests { range, digests }) => {
-                return compare_digests(cx, Peer { node, shard }, range, digests);
-            }
-            (Via::From(node, shard), None, Remote::StepSent) => self.steps.begin(cx, Peer { node, shard }),
-            (Via::From(node, shard), None, Remote::RetainedSynced) => {
-                report(cx, Peer { node, shard }, Progress::Finished);
-            }
-            (Via::From(node, shard), Some(tenant), request) => {
-                return self.serve_request(cx, now, Peer { node, shard }, tenant, request);
-            }
+            (Some(tenant), ReplicaAnswer::Want { topics }) => self.note_wanted(node, tenant, topics),
+            (Some(tenant), ReplicaAnswer::Deleted { offers }) => self.delete_offered(cx, now, tenant, &offers),
+            (None, ReplicaAnswer::StepAnswered) => self.handle_step_answered(cx, now, node),
             _ => return false,
         }
         true
@@ -83,29 +115,20 @@ impl RetainService {
         now: Instant,
         peer: Peer,
         tenant: TenantIdx,
-        request: Remote,
+        req: ReqId,
+        request: RetainRequest,
     ) -> bool {
         let Some(tenant) = cx.tenants.get(tenant).cloned() else { return true };
-        let lost_at = match request {
-            Remote::SetLateWill { lost_for_us, .. } => Some(now - Duration::from_micros(lost_for_us)),
-            _ => None,
-        };
         match request {
             // It could replace a newer value. This ends the link, and the peer repeats what is still open.
-            Remote::SetRetained { .. } | Remote::SetLateWill { .. } if self.requests.may_be_stale(now, peer) => {
-                return false;
-            }
-            Remote::SetRetained { req, replica } | Remote::SetLateWill { req, replica, .. } => {
-                let Ok(replica) = Replica::decode(&replica, now) else { return false };
-                let write = RetainWrite { retained: replica.retained, flush: Flush::Awaited, lost_at };
-                send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, write);
-            }
-            Remote::FindRetained { req, filter } if is_filter(&filter) => {
+            RetainRequest::Set(_) if self.requests.may_be_stale(now, peer) => return false,
+            RetainRequest::Set(write) => send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, write),
+            RetainRequest::Find { filter, rest: None } if is_filter(&filter) => {
                 let req = self.requests.admit(peer, tenant.idx, req, &filter);
                 let limits = FindLimits::of(&tenant.settings).within_bytes(REQUEST_BYTES_MAX);
                 self.start_search(cx, now, req, &tenant, &filter, limits);
             }
-            _ => return false,
+            RetainRequest::Find { .. } => return false,
         }
         true
     }

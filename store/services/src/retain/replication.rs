@@ -4,13 +4,13 @@
 //! not wait for a node whose link has lapsed, which catches up over its next link. Nor does it wait for an impaired
 //! node (one that the cluster has found slow), which stores the change when it can.
 
-use super::RetainMessage;
+use super::{ReplicaAnswer, ReplicaRequest, RetainMessage};
 use crate::context::Context;
 use crate::links::{Links, NodeList, Peer};
 use crate::token_of;
 use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, ReqId, TenantIdx};
-use bifro_core::ports::{Flush, Via};
+use bifro_core::ports::{Flush, RetainAnswer, Via};
 use bifro_core::roles::Roles;
 use bifro_range::ReplyTo;
 use bifro_range::retain::Replica;
@@ -22,7 +22,7 @@ struct Outgoing {
     /// None once only impaired nodes are awaited. The entry stays, so that a late answer cannot hit a reused token.
     to: Option<ReplyTo>,
     tenant: TenantIdx,
-    /// The [`Remote::Retain`], for the next link.
+    /// The [`ReplicaRequest`], for the next link.
     message: Remote,
     awaited: NodeList,
 }
@@ -60,12 +60,16 @@ impl Replication {
         let (impaired, healthy): (NodeList, NodeList) =
             retain_nodes(links.up()).partition(|&node| is_impaired(links, node));
         if !impaired.is_empty() {
-            cx.send_to_nodes(&impaired, tenant, &Remote::Retain { token: None, replica: replica.clone() });
+            cx.send_to_nodes(
+                &impaired,
+                tenant,
+                &Remote::ReplicaRequest(ReplicaRequest::Retain { token: None, replica: replica.clone() }),
+            );
         }
         let token = token_of(self.outgoing.vacant_key());
         let message = match flush {
-            Flush::Postponed => Remote::RetainLazily { token, replica },
-            _ => Remote::Retain { token: Some(token), replica },
+            Flush::Postponed => Remote::ReplicaRequest(ReplicaRequest::RetainLazily { token, replica }),
+            _ => Remote::ReplicaRequest(ReplicaRequest::Retain { token: Some(token), replica }),
         };
         cx.send_to_nodes(&healthy, tenant, &message);
         self.outgoing.insert(Outgoing { to: Some(to), tenant, message, awaited });
@@ -79,7 +83,7 @@ impl Replication {
         if change.awaited.iter().all(|&node| is_impaired(&cx.links, node))
             && let Some(to) = change.to.take()
         {
-            cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result: Ok(()) });
+            cx.out.send(to.shard, RetainMessage::Answer { req: to.req, answer: RetainAnswer::Set(Ok(())) });
         }
         if change.awaited.is_empty() {
             self.outgoing.remove(token as usize);
@@ -112,7 +116,7 @@ impl Replication {
         if !cx.links.has_role(Roles::RETAIN) {
             // The sender does not know yet that this node is not a retain node.
             if let Some(token) = token {
-                cx.send_remote(peer.via(), None, &Remote::Retained { token });
+                cx.send_remote(peer.via(), None, &Remote::ReplicaAnswer(ReplicaAnswer::Retained { token }));
             }
             return;
         }
@@ -128,7 +132,7 @@ impl Replication {
         if let Some(Incoming { peer, generation, token }) = self.incoming.try_remove(req.0 as usize)
             && cx.links.generation(peer) == generation
         {
-            cx.send_remote(peer.via(), None, &Remote::Retained { token });
+            cx.send_remote(peer.via(), None, &Remote::ReplicaAnswer(ReplicaAnswer::Retained { token }));
         }
     }
 

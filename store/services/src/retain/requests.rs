@@ -1,15 +1,14 @@
 //! The retain node's side of a [lookup](super::lookups): it serves the requests of nodes without retained messages.
 
-use super::searches::{Page, Searches};
+use super::searches::Searches;
 use crate::context::Context;
 use crate::links::Peer;
 use crate::wire::Remote;
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::pause::Pause;
-use bifro_core::ports::{PortError, RetainedMessage, RetainedRest};
+use bifro_core::ports::{RetainAnswer, RetainedMessage, RetainedRest};
 use bifro_core::time::Instant;
 use bifro_core::timing::STALE_INPUT_READ_WITHIN;
-use bifro_range::retain::{Replica, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -30,7 +29,7 @@ struct RemoteRequest {
     peer: Peer,
     tenant: TenantIdx,
     /// The peer's id of the request.
-    req: u64,
+    req: ReqId,
     /// Empty if the remote request sets a message.
     filter: Arc<str>,
     unsent: std::vec::IntoIter<RetainedMessage>,
@@ -66,7 +65,7 @@ impl RemoteRequests {
     }
 
     /// Returns the id that the request has on this node.
-    pub(super) fn admit(&mut self, peer: Peer, tenant: TenantIdx, req: u64, filter: &str) -> ReqId {
+    pub(super) fn admit(&mut self, peer: Peer, tenant: TenantIdx, req: ReqId, filter: &str) -> ReqId {
         self.last += 1;
         let request =
             RemoteRequest { peer, tenant, req, filter: filter.into(), unsent: Vec::new().into_iter(), rest: None };
@@ -79,21 +78,16 @@ impl RemoteRequests {
         self.open.retain(|_, request| request.peer != peer);
     }
 
-    pub(super) fn answer_set(&mut self, cx: &mut Context, id: u64, result: Result<(), PortError>) {
-        if let Some(RemoteRequest { peer, req, .. }) = self.open.remove(&id) {
-            let answer = match result {
-                Err(PortError::NotOwner) => Remote::WillOutdated { req },
-                _ => Remote::RetainedSet { req, is_refused: result.is_err() },
-            };
-            cx.send_remote(peer.via(), None, &answer);
+    /// Sends an answer, or its first chunk. The request is gone if its link has ended.
+    pub(super) fn answer(&mut self, cx: &mut Context, now: Instant, id: u64, answer: RetainAnswer) {
+        if let RetainAnswer::Found { messages, rest } = answer {
+            let Some(request) = self.open.get_mut(&id) else { return };
+            request.unsent = messages.into_iter();
+            request.rest = rest;
+            self.send_chunk(cx, now, id);
+        } else if let Some(RemoteRequest { peer, req, .. }) = self.open.remove(&id) {
+            cx.send_remote(peer.via(), None, &Remote::RetainAnswer { req, answer });
         }
-    }
-
-    pub(super) fn answer_search(&mut self, cx: &mut Context, now: Instant, id: u64, page: Page) {
-        let Some(request) = self.open.get_mut(&id) else { return };
-        request.unsent = page.messages.into_iter();
-        request.rest = page.rest;
-        self.send_chunk(cx, now, id);
     }
 
     /// Sends the next chunk, at the peer's request.
@@ -106,25 +100,32 @@ impl RemoteRequests {
     }
 
     fn send_chunk(&mut self, cx: &mut Context, now: Instant, id: u64) {
-        let Some(request) = self.open.get_mut(&id) else { return };
-        let (mut replicas, mut bytes) = (Vec::new(), 0);
+        let request = self.open.get_mut(&id).expect("the caller has found it");
+        let (mut messages, mut bytes) = (Vec::new(), 0);
         while bytes < CHUNK_BYTES
             && let Some(retained) = request.unsent.next()
         {
-            let replica = Replica { retained, version: Version::OLDEST }.encode(now);
-            bytes += replica.len();
-            replicas.push(replica);
+            bytes += carried_bytes(&retained);
+            messages.push(retained);
         }
-        let more = (request.unsent.len() > 0 || request.rest.is_some()).then_some(id);
-        let chunk = Remote::FoundRetained { req: request.req, more, replicas };
-        cx.send_remote(request.peer.via(), Some(request.tenant), &chunk);
-        if more.is_none() {
+        let (via, tenant, req) = (request.peer.via(), request.tenant, request.req);
+        let chunk = if request.unsent.len() > 0 || request.rest.is_some() {
+            Remote::RetainedChunk { req, key: id, messages }
+        } else {
             self.open.remove(&id);
-        }
+            Remote::RetainAnswer { req, answer: RetainAnswer::Found { messages, rest: None } }
+        };
+        cx.send_remote_at(now, via, Some(tenant), &chunk);
     }
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
+}
+
+/// About the size of a message on the wire. A blob that is not loaded is only named.
+fn carried_bytes(RetainedMessage { message, publisher }: &RetainedMessage) -> usize {
+    let rules: usize = publisher.rules.iter().map(|rule| rule.pattern.len()).sum();
+    message.footprint_bytes() - message.unloaded_bytes() + publisher.user.len() + publisher.client_id.len() + rules
 }

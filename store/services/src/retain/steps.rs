@@ -3,10 +3,10 @@
 //! The shard where the link arrives passes digests and offers on to their ranges. It answers a step when every shard
 //! has confirmed it: messages between two shards keep their order, so all answers to the step have been sent by then.
 
-use super::{Progress, RetainMessage};
+use super::{Offer, Progress, ReplicaAnswer, RetainMessage};
 use crate::context::Context;
 use crate::links::Peer;
-use crate::wire::{Offer, Remote};
+use crate::wire::Remote;
 use bifro_core::ids::{RangeIdx, ShardId, TenantIdx};
 use bifro_core::roles::Roles;
 use bifro_range::retain::Digests;
@@ -39,7 +39,7 @@ impl Steps {
         step.awaited -= 1;
         if step.awaited == 0 {
             self.open.remove(&peer);
-            cx.send_remote(peer.via(), None, &Remote::StepAnswered);
+            cx.send_remote(peer.via(), None, &Remote::ReplicaAnswer(ReplicaAnswer::StepAnswered));
         }
     }
 
@@ -74,8 +74,7 @@ pub(super) fn compare_offers(cx: &mut Context, peer: Peer, tenant: TenantIdx, of
     let Some(tenant) = cx.tenants.get(tenant).filter(|_| cx.links.has_role(Roles::RETAIN)) else { return };
     let mut by_range: LiteMap<_, Vec<_>> = LiteMap::new();
     for offer in offers {
-        let version = offer.version();
-        by_range.entry(cx.layout.range_of(tenant, &offer.topic)).or_default().push((offer.topic, version));
+        by_range.entry(cx.layout.range_of(tenant, &offer.0)).or_default().push(offer);
     }
     for (range, offers) in by_range {
         cx.out.send_to_range(range, RetainMessage::Offered { peer, range, tenant: tenant.idx, offers });

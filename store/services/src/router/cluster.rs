@@ -1,10 +1,12 @@
 //! Routes the events of a cluster to the services: nodes, links, remote messages and their timers.
 
+use crate::inbox::Envelope;
+use crate::leaderships::{Announcement, Notice};
 use crate::leases::LeaseMessage;
 use crate::links::Peer;
 use crate::mutation::Mutation;
-use crate::wire::{Recipient, Remote};
-use crate::{RangeServices, dict, dist, inbox, leaderships};
+use crate::wire::Remote;
+use crate::{RangeServices, dict, dist, leaderships};
 use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
@@ -138,44 +140,81 @@ impl RangeServices {
         message: Remote,
     ) -> bool {
         let cx = &mut self.cx;
-        match (message.recipient(), via, tenant, message) {
-            (Recipient::Dict, .., message) => dict::receive_remote(cx, via, tenant, message),
-            (Recipient::Dist, Via::From(node, shard), _, message) => {
-                self.handle_exporter(now, Peer { node, shard }, tenant, message)
+        match (via, tenant, message) {
+            (Via::From(node, _), None, Remote::Replicate(frame)) => leaderships::route_frame(cx, node, frame.0),
+            (_, Some(tenant), Remote::InboxRequest(_)) if cx.tenants.get(tenant).is_none() => true,
+            (Via::From(..), _, Remote::InboxRequest(request)) => request.receive(cx),
+            (Via::To(_), _, Remote::InboxAnswer(answer)) => answer.receive(cx),
+            (Via::To(_), _, Remote::DictAnswer(answer)) => dict::receive_answer(cx, answer),
+            (_, _, Remote::BlobRequest(request)) => self.blobs.receive_request(cx, now, via, request),
+            (_, _, Remote::BlobAnswer(answer)) => self.blobs.receive_answer(cx, now, via.node(), answer),
+            (Via::From(node, shard), _, Remote::FromExporter(export)) => {
+                self.handle_exporter(now, Peer { node, shard }, tenant, export)
             }
-            (Recipient::Dist, Via::To(node), None, message) => self.handle_importer(now, node, &message),
-            (Recipient::Ranges, Via::From(node, shard), None, Remote::RangeRequests { notes }) => {
+            (Via::To(node), None, Remote::FromImporter(import)) => self.handle_importer(now, node, &import),
+            (Via::From(node, shard), None, Remote::RangeRequests(notes)) => {
                 self.leaderships.is_none() || dist::route_requests(cx, Peer { node, shard }, notes)
             }
-            (Recipient::Ranges, Via::To(node), None, Remote::RangeReplies { notes }) => {
+            (Via::To(node), None, Remote::RangeReplies(notes)) => {
                 self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_replies(node, notes))
             }
-            (Recipient::Ranges, _, None, Remote::Renew(asked)) => {
-                self.leaderships.is_none() || dist::route_renewal(cx, via, asked)
-            }
-            (Recipient::Ranges, _, None, Remote::Renewed(answer)) => {
+            (_, None, Remote::Renew(asked)) => self.leaderships.is_none() || dist::route_renewal(cx, via, asked),
+            (_, None, Remote::Renewed(answer)) => {
                 self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_renewed(via.node(), &answer))
             }
-            (Recipient::Inbox, .., message) => inbox::receive_remote(cx, now, via, tenant, message),
-            (Recipient::Blobs, .., Remote::Blob(message)) => self.blobs.receive_remote(cx, now, via, message),
-            (Recipient::Jobs, .., message) => self.jobs.receive_remote(cx, now, via, tenant, message),
-            (Recipient::Retain, .., message) => {
+            (
+                ..,
+                message @ (Remote::RetainRequest { .. }
+                | Remote::RetainAnswer { .. }
+                | Remote::RetainedChunk { .. }
+                | Remote::FindOn { .. }
+                | Remote::ReplicaRequest(_)
+                | Remote::ReplicaAnswer(_)),
+            ) => {
                 self.retain.follow_leases(cx, now, self.leases.unsynced());
                 self.retain.receive_remote(cx, now, via, tenant, message)
             }
-            (Recipient::Leaderships, _, None, message) => {
-                if let Some(leaderships) = &mut self.leaderships {
-                    leaderships.receive_remote(cx, now, &mut self.inbox, via, &message);
-                } else if let Remote::Hold { range, round } = message {
-                    cx.send_remote(via, None, &Remote::Settled { range, round });
-                }
-                leaderships::acknowledge(cx, via, &message)
-            }
-            (Recipient::Host, Via::From(node, _), None, Remote::Replicate(frame)) => {
-                leaderships::route_frame(cx, node, frame)
-            }
-            _ => false,
+            (.., message) => self.dispatch_plain(now, via, tenant, message),
         }
+    }
+
+    /// Dispatches the messages whose services need not check them. Returns false if one is misdirected.
+    fn dispatch_plain(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, message: Remote) -> bool {
+        let cx = &mut self.cx;
+        match (via, message) {
+            (Via::From(..), Remote::DictRequest(request)) => request.send(cx),
+            (Via::To(_), Remote::PageSent(page)) => cx.send_remote(via, None, &Remote::PageReceived(page)),
+            (Via::From(..), Remote::PageReceived(page @ (range, _))) if range.0 < cx.layout.ranges => {
+                cx.out.send_to_range(range, Envelope::PageReceived(page));
+            }
+            (Via::From(node, shard), Remote::FromWorker { number, message }) => {
+                self.jobs.receive_from_worker(cx, Peer { node, shard }, tenant, number, message);
+            }
+            (Via::To(node), Remote::ToWorker(order)) => {
+                self.jobs.with_supervisor(cx, |supervisor| supervisor.handle_order(now, node, order));
+            }
+            (Via::From(node, shard), Remote::Notice(notice)) => {
+                if let Some(leaderships) = &mut self.leaderships {
+                    leaderships.receive_notice(cx, Peer { node, shard }, notice);
+                }
+            }
+            (Via::To(node), Remote::Announcement(announcement)) => self.handle_announcement(now, node, announcement),
+            _ => return false,
+        }
+        true
+    }
+
+    /// A leader waits for the answers of every node, also of one that does not replicate inboxes.
+    fn handle_announcement(&mut self, now: Instant, node: NodeIdx, announcement: Announcement) {
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.follow(&mut self.cx, now, &mut self.inbox, node, announcement);
+        }
+        let answer = match announcement {
+            Announcement::Leads { .. } => Notice::Follows,
+            Announcement::Hold { range, round } if self.leaderships.is_none() => Notice::Settled { range, round },
+            _ => return,
+        };
+        self.cx.send_remote(Via::To(node), None, &Remote::Notice(answer));
     }
 
     pub(super) fn cluster_timeout(&self) -> Option<Instant> {

@@ -18,18 +18,18 @@ use super::absences::Reported;
 use super::blobs::BlobService;
 use super::dict::DictMessage;
 use super::dist::{Added, RangeEvent, Requester};
-use super::leaderships::LeadershipMessage;
+use super::leaderships::{Announcement, LeadershipMessage};
 use super::leases::LeaseMessage;
 use super::links::Peer;
 use super::mutation::Mutation;
-use super::wire::Remote;
+use super::wire::{Arrival, Remote};
 use super::{Message, RangeServices};
 use bifro_core::admin::StoreCommand;
 use bifro_core::delayed::ClockLead;
 use bifro_core::ids::{NodeIdx, RangeId, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
 use bifro_core::pause::{LeaseClock, Pause};
-use bifro_core::ports::{ClusterView, Completion, Out, Policy, Via};
+use bifro_core::ports::{ClusterView, Completion, DictAnswer, InboxAnswer, Out, Policy, Via};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
@@ -304,7 +304,8 @@ impl RangeServices {
 
     /// Takes a message from another node. Returns false if it is invalid. Then the link must be closed.
     pub fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool {
-        let message = Remote::decode(bytes);
+        let tenant_name = tenant.and_then(|tenant| self.cx.tenants.get(tenant)).map(|tenant| &tenant.name);
+        let message = Remote::decode(bytes, Arrival { now, via, tenant, tenant_name });
         let is_valid = message.is_some_and(|message| self.dispatch_remote(now, via, tenant, message));
         if is_valid {
             self.run_local(now);
@@ -441,7 +442,7 @@ impl RangeServices {
                     leaderships.routes_added(&mut self.cx, &mut self.inbox, range, term);
                 }
             }
-            RangeEvent::Confirmed((to, result)) => self.inbox.answer_subscribed(&mut self.cx, to, result),
+            RangeEvent::Confirmed((to, result)) => self.inbox.answer(&mut self.cx, to, InboxAnswer::Subscribed(result)),
         }
     }
 
@@ -455,7 +456,7 @@ impl RangeServices {
         match message {
             Message::Blob(message) => self.dispatch_blob(now, from, message),
             Message::Dict(message) => {
-                if let DictMessage::Registered { conn, .. } = message
+                if let DictMessage::Answer(DictAnswer::Registered { conn, .. }) = message
                     && conn.node == NodeIdx::HERE
                     && let Some(client) = self.dict.client(conn.slot)
                 {
@@ -481,7 +482,8 @@ impl RangeServices {
             }
             Message::Leadership(message) => {
                 if from == cx.layout.shard
-                    && matches!(message, LeadershipMessage::Leads { .. } | LeadershipMessage::Ends { .. })
+                    && let LeadershipMessage::Announcement(Announcement::Leads { .. } | Announcement::Ends { .. }) =
+                        message
                 {
                     self.jobs.dispatchers.review_all();
                 }

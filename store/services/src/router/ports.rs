@@ -1,15 +1,17 @@
 //! The four ports. Each call goes to its service, and then the shard handles the resulting local messages.
 
 use crate::RangeServices;
+use crate::completions;
 use crate::dist::{Requester, Route};
-use crate::inbox::{ExchangeStep, InboxRequest, Insertion, owner_ref};
+use crate::inbox::Insertion;
 use crate::links::Peer;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::{
-    AttachTerms, Completion, DetachState, Flush, GroupName, InHand, InboxOwner, InboxPlaces, InternalState, Matches,
-    Origin, PortError, Receiver, RetainWrite, RetainedMessage, RetainedRest, StoredPublish, SubOptions,
+    Asker, AttachTerms, DetachState, Flush, GroupName, InHand, InboxAnswer, InboxOwner, InboxPlaces, InboxRequest,
+    InternalState, Matches, Origin, PortError, Receiver, RetainRequest, RetainWrite, RetainedMessage, RetainedRest,
+    StoredPublish, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
@@ -39,7 +41,7 @@ impl RangeServices {
 
 /// Routes: topic filters to receivers.
 impl RangeServices {
-    /// Adds a route. `filter` has no `$share` prefix. Completes with [`Completion::RouteAdded`] once every shard
+    /// Adds a route. `filter` has no `$share` prefix. Completes with `Completion::RouteAdded` once every shard
     /// finds the route.
     pub fn add_route(
         &mut self,
@@ -88,28 +90,40 @@ impl RangeServices {
 
     /// As [`Self::set`], with all choices.
     pub fn set_with(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, write: RetainWrite) {
-        self.retain.set(&mut self.cx, now, req, tenant, write);
+        self.ask_retain(now, req, tenant, RetainRequest::Set(write));
+    }
+
+    /// Sets or finds retained messages.
+    pub fn ask_retain(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, request: RetainRequest) {
+        if matches!(request, RetainRequest::Find { .. }) {
+            self.retain.follow_leases(&self.cx, now, self.leases.unsynced());
+        }
+        self.retain.ask(&mut self.cx, now, req, tenant, request);
         self.run_local(now);
     }
 
     /// Finds the retained messages that match `filter` (without prefix), within the tenant's limits. A small result is
     /// sorted by topic. A large one comes in pages.
     pub fn find(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str) {
-        self.retain.follow_leases(&self.cx, now, self.leases.unsynced());
-        self.retain.find(&mut self.cx, now, req, tenant, filter);
-        self.run_local(now);
+        self.ask_retain(now, req, tenant, RetainRequest::Find { filter: filter.into(), rest: None });
     }
 
     /// Fetches the next page, once the previous one is sent. A topic that stays retained is found exactly once.
     pub fn find_more(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str, rest: &RetainedRest) {
-        self.retain.find_more(&mut self.cx, now, req, tenant.idx, filter, rest);
-        self.run_local(now);
+        self.ask_retain(
+            now,
+            req,
+            tenant,
+            RetainRequest::Find { filter: filter.into(), rest: Some(Box::new(rest.clone())) },
+        );
     }
 }
 
 impl RangeServices {
-    fn ask(&mut self, now: Instant, range: RangeIdx, request: InboxRequest) {
-        self.inbox.ask(&mut self.cx, now, range, request);
+    /// Sends a request to the leader of a range, now or as soon as there is one. The requests that begin and end an
+    /// attachment have methods of their own.
+    pub fn ask_inbox(&mut self, now: Instant, req: ReqId, range: RangeIdx, request: InboxRequest) {
+        self.inbox.ask(&mut self.cx, now, req, range, request);
         self.run_local(now);
     }
 }
@@ -117,7 +131,7 @@ impl RangeServices {
 /// Persistent sessions: subscriptions, queue, QoS 2 state, will, expiry.
 impl RangeServices {
     /// Attaches `conn` to its client's inbox. Creates one if there is none, or if [`AttachTerms::clean_start`] is set.
-    /// Messages that were in flight come in `Attached`. The others follow as [`Completion::InboxPush`].
+    /// Messages that were in flight come in `Attached`. The others follow as `Completion::InboxPush`.
     pub fn attach(
         &mut self,
         now: Instant,
@@ -128,21 +142,22 @@ impl RangeServices {
         terms: AttachTerms,
     ) {
         if self.leaderships.is_some() && !self.cx.links.any_has_role(Roles::INBOX) {
-            return self.cx.out.complete(Completion::Attached { req, result: Err(PortError::Unavailable) });
+            let answer = InboxAnswer::Attached(Err(PortError::Unavailable));
+            return self.cx.out.complete(completions::inbox(self.cx.layout, Asker::Request(req), answer));
         }
         let range = self.cx.layout.range_of(tenant, &client.client_id);
         let client = client.clone();
-        self.ask(now, range, InboxRequest::Attach { req, conn, tenant: tenant.idx, client, terms });
+        self.ask_inbox(now, req, range, InboxRequest::Attach { conn, tenant: tenant.idx, client, terms });
     }
 
-    /// Deletes the client's inbox, if any, because a transient session starts. Completes with [`Completion::Detached`],
-    /// or with a [`Completion::Attached`] that has a refusal or only `Attached::will`.
+    /// Deletes the client's inbox, if any, because a transient session starts. Completes with `Completion::Detached`,
+    /// or with a `Completion::Attached` that has a refusal or only `Attached::will`.
     pub fn discard(&mut self, now: Instant, req: ReqId, client: &Client, tenant: &TenantCtx) {
         let range = self.cx.layout.range_of(tenant, &client.client_id);
-        self.ask(now, range, InboxRequest::Discard { req, tenant: tenant.idx, client: client.clone() });
+        self.ask_inbox(now, req, range, InboxRequest::Discard { tenant: tenant.idx, client: client.clone() });
     }
 
-    /// Attaches the owner again, to a new leader. A refusal comes as [`Completion::InboxLost`].
+    /// Attaches the owner again, to a new leader. A refusal comes as `Completion::InboxLost`.
     pub fn reattach(&mut self, now: Instant, owner: InboxOwner<'_>, in_hand: InHand) {
         self.inbox.reattach(&mut self.cx, now, owner, in_hand);
         self.run_local(now);
@@ -165,25 +180,24 @@ impl RangeServices {
         options: SubOptions,
         wants_retained: bool,
     ) {
-        let request =
-            InboxRequest::Subscribe { req, owner: owner_ref(&owner), filter: filter.into(), options, wants_retained };
-        self.ask(now, owner.inbox.0, request);
+        let request = InboxRequest::Subscribe { owner: owner.claim(), filter: filter.into(), options, wants_retained };
+        self.ask_inbox(now, req, owner.inbox.0, request);
     }
 
     /// The client has all retained messages that were owed. There is no completion.
     pub fn commit_retained(&mut self, now: Instant, owner: InboxOwner<'_>) {
-        self.ask(now, owner.inbox.0, InboxRequest::CommitRetained { owner: owner_ref(&owner) });
+        self.ask_inbox(now, ReqId::NONE, owner.inbox.0, InboxRequest::CommitRetained { owner: owner.claim() });
     }
 
-    /// Asks for [`Completion::InboxBacklog`]. It does not come if the leader changes meanwhile.
+    /// Asks for `Completion::InboxBacklog`. It does not come if the leader changes meanwhile.
     pub fn find_backlog(&mut self, now: Instant, owner: InboxOwner<'_>) {
-        self.ask(now, owner.inbox.0, InboxRequest::FindBacklog { owner: owner_ref(&owner) });
+        self.ask_inbox(now, ReqId::NONE, owner.inbox.0, InboxRequest::FindBacklog { owner: owner.claim() });
     }
 
     /// Removes a subscription.
     pub fn unsubscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str) {
-        let request = InboxRequest::Unsubscribe { req, owner: owner_ref(&owner), filter: filter.into() };
-        self.ask(now, owner.inbox.0, request);
+        let request = InboxRequest::Unsubscribe { owner: owner.claim(), filter: filter.into() };
+        self.ask_inbox(now, req, owner.inbox.0, request);
     }
 
     /// Stores `message` in some inboxes of one range, and pushes it to their connected owners. A publish with an
@@ -222,44 +236,44 @@ impl RangeServices {
 
     /// The client has acknowledged these messages. The inbox removes them and pushes as many new ones.
     pub fn commit(&mut self, now: Instant, owner: InboxOwner<'_>, done: Vec<InboxSeq>) {
-        self.ask(now, owner.inbox.0, InboxRequest::Commit { owner: owner_ref(&owner), done });
+        self.ask_inbox(now, ReqId::NONE, owner.inbox.0, InboxRequest::Commit { owner: owner.claim(), done });
     }
 
     /// All receivers have a QoS 2 publish of the inbox's client. The inbox keeps the packet identifier until
     /// [`Self::release`], to recognise a duplicate [MQTT-4.3.3-2]. Only for inboxes that are `Attached::durable`.
-    /// Completes with [`Completion::InboxDone`], as do all QoS 2 steps except [`Self::inquire`].
+    /// Completes with `Completion::InboxDone`, as do all QoS 2 steps except [`Self::inquire`].
     pub fn note_received(&mut self, now: Instant, req: ReqId, origin: Origin) {
-        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Receive(origin) });
+        self.ask_inbox(now, req, origin.inbox.0, InboxRequest::Receive(origin));
     }
 
     /// `range` need not recognise the publish any longer, because [`Self::note_received`] is done or the publish has
     /// failed. If `in_doubt`, a copy may still be in flight, and the range will refuse it.
     pub fn forget(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin, in_doubt: bool) {
-        self.ask(now, range, InboxRequest::Step { req, step: ExchangeStep::Forget(origin, in_doubt) });
+        self.ask_inbox(now, req, range, InboxRequest::Forget { origin, in_doubt });
     }
 
     /// Asks for which groups `range` has stored an earlier attempt of a publish. From then on it refuses earlier
-    /// attempts that are still in flight. Completes with [`Completion::Found`].
+    /// attempts that are still in flight. Completes with `Completion::Found`.
     pub fn inquire(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin) {
-        self.ask(now, range, InboxRequest::Step { req, step: ExchangeStep::Inquire(origin) });
+        self.ask_inbox(now, req, range, InboxRequest::Inquire(origin));
     }
 
     /// The process with `nonce` is about to give a publish to a member of `origin`'s group that has no inbox. The
     /// publisher's inbox keeps that fact until [`Self::note_received`] or [`Self::forget`]. If this is refused, the
     /// member must not get the publish.
     pub fn note_given(&mut self, now: Instant, req: ReqId, origin: Origin, nonce: u64) {
-        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Give(origin, nonce) });
+        self.ask_inbox(now, req, origin.inbox.0, InboxRequest::Give { origin, nonce });
     }
 
     /// PUBREL: the identifier is free again. PUBCOMP waits for the completion.
     pub fn release(&mut self, now: Instant, req: ReqId, origin: Origin) {
-        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Release(origin) });
+        self.ask_inbox(now, req, origin.inbox.0, InboxRequest::Release(origin));
     }
 
     /// PUBREC: the client has this QoS 2 message, and must get PUBREL whatever happens. PUBREL waits for the
     /// completion.
     pub fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq) {
-        self.ask(now, owner.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Hold(owner_ref(&owner), seq) });
+        self.ask_inbox(now, req, owner.inbox.0, InboxRequest::Hold { owner: owner.claim(), seq });
     }
 
     /// Whether an internal publish is still to be published here.
@@ -267,7 +281,7 @@ impl RangeServices {
         self.inbox.table(&self.cx, internal.inbox.0).internal_state(internal)
     }
 
-    /// Deletes an internal publish that is published or given up. Completes with [`Completion::Inserted`] when that is
+    /// Deletes an internal publish that is published or given up. Completes with `Completion::Inserted` when that is
     /// durable.
     pub fn finish_internal(&mut self, now: Instant, req: ReqId, internal: StoredPublish) {
         let Self { inbox, cx, dist, .. } = self;
@@ -302,7 +316,7 @@ impl RangeServices {
 
     /// As [`Self::commit`], for messages that the client may not read. Those of shared groups go to other members.
     pub fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>) {
-        self.ask(now, owner.inbox.0, InboxRequest::HandBack { req, owner: owner_ref(&owner), seqs });
+        self.ask_inbox(now, req, owner.inbox.0, InboxRequest::HandBack { owner: owner.claim(), seqs });
     }
 
     /// Whether a connection here is known to own its durable inbox. Not while no leader confirms that: the client may

@@ -1,13 +1,13 @@
 //! The routes that nodes exchange, and what a node misses while it is absent.
 
 use crate::RangeServices;
+use crate::dist::{FromExporter, FromImporter};
 use crate::links::Peer;
-use crate::wire::{Remote, Route};
+use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::nodes::Node;
 use bifro_core::time::Instant;
 use bifro_range::dist::Peers;
-use std::sync::Arc;
 
 impl RangeServices {
     /// Live nodes that may still owe this shard a lease, or a report of what it has missed.
@@ -53,37 +53,38 @@ impl RangeServices {
         now: Instant,
         peer: Peer,
         tenant: Option<TenantIdx>,
-        message: Remote,
+        message: FromExporter,
     ) -> bool {
         let (cx, dist) = (&mut self.cx, &mut self.dist);
-        let import = |tenant, route: Route, nth| ((tenant, Arc::new(route.into())), nth);
         match (tenant, message) {
-            (Some(tenant), Remote::Add { token, route, nth }) => {
-                if let Some(route) = dist.imports.add(cx, peer, import(tenant, route, nth)) {
+            (Some(tenant), FromExporter::Add { token, route, nth }) => {
+                if let Some(route) = dist.imports.add(cx, peer, ((tenant, route), nth)) {
                     dist.import_route(cx, peer, token, route);
                 }
             }
-            (Some(tenant), Remote::Routes { routes }) => {
+            (Some(tenant), FromExporter::Routes { routes }) => {
                 cx.metrics.routes_copied.add(routes.len() as u64);
                 for (route, nth) in routes {
-                    if let Some(route) = dist.imports.add_fetched(cx, peer, import(tenant, route, nth)) {
+                    if let Some(route) = dist.imports.add_fetched(cx, peer, ((tenant, route), nth)) {
                         dist.import_route(cx, peer, None, route);
                     }
                 }
             }
-            (Some(tenant), Remote::Remove { route, nth }) => dist.imports.remove(cx, peer, import(tenant, route, nth)),
-            (None, Remote::RouteDigests { seed, digests }) => {
+            (Some(tenant), FromExporter::Remove { route, nth }) => {
+                dist.imports.remove(cx, peer, ((tenant, route), nth))
+            }
+            (None, FromExporter::RouteDigests { seed, digests }) => {
                 dist.imports.compare(peer, seed, &digests.into_iter().collect())
             }
-            (None, Remote::RoutesSynced) => dist.imports.finish_fetch(cx, peer),
-            (None, Remote::LeaseGranted { at }) => {
+            (None, FromExporter::RoutesSynced) => dist.imports.finish_fetch(cx, peer),
+            (None, FromExporter::LeaseGranted { at }) => {
                 self.inbox.note_round_trip(peer.node, now.since(Instant::from_micros(at)));
                 self.leases.extend(now, peer, Instant::from_micros(at));
             }
-            (None, Remote::Missed(report)) => {
+            (None, FromExporter::Missed(report)) => {
                 let reported = report.arrive(cx, now, peer.node);
                 cx.out.broadcast(reported);
-                cx.send_remote(peer.via(), None, &Remote::MissedNoted);
+                cx.send_remote(peer.via(), None, &Remote::FromImporter(FromImporter::MissedNoted));
             }
             _ => return false,
         }
@@ -92,19 +93,19 @@ impl RangeServices {
     }
 
     /// A node confirms what this shard has sent, or asks for routes or a lease.
-    pub(super) fn handle_importer(&mut self, now: Instant, node: NodeIdx, message: &Remote) -> bool {
+    pub(super) fn handle_importer(&mut self, now: Instant, node: NodeIdx, message: &FromImporter) -> bool {
         match *message {
-            Remote::Added { token } => self.release_additions([token], &[node]),
-            Remote::RenewLease { at } => self.dist.grants.request(node, at),
-            Remote::FetchRoutes { ref buckets, was_complete } if buckets.is_sorted_by(|one, next| one < next) => {
+            FromImporter::Added { token } => self.release_additions([token], &[node]),
+            FromImporter::RenewLease { at } => self.dist.grants.request(node, at),
+            FromImporter::FetchRoutes { ref buckets, was_complete } if buckets.is_sorted_by(|one, next| one < next) => {
                 if !was_complete {
                     self.copies.begin_anew(&mut self.cx, now, node);
                 }
                 self.dist.exports.send_buckets(&mut self.cx, node, buckets);
             }
-            Remote::RoutesCopied => self.copies.set_completed(node, Some(now)),
-            Remote::MissedNoted => self.absences.confirm(node),
-            _ => return false,
+            FromImporter::RoutesCopied => self.copies.set_completed(node, Some(now)),
+            FromImporter::MissedNoted => self.absences.confirm(node),
+            FromImporter::FetchRoutes { .. } => return false,
         }
         true
     }

@@ -1,7 +1,9 @@
 //! A leader and its broadcasts, on simulated storage.
 
 use super::*;
+use crate::leaderships::Notice;
 use crate::wire::Remote;
+use crate::wire::tests::{decoded, encoded};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
 use bifro_core::ports::{InboxOwner, Origin, PortError};
@@ -87,7 +89,7 @@ impl Alone {
         self.services.handle_timeout(self.now);
         let mut out = Out::default();
         self.services.drain(&mut out);
-        let is_report = |send: &&RemoteSend| Remote::decode(&send.bytes) == Some(Remote::FansOut);
+        let is_report = |send: &&RemoteSend| matches!(decoded(&send.bytes), Some(Remote::Notice(Notice::FansOut)));
         out.remote.iter().filter(is_report).count()
     }
 
@@ -145,7 +147,8 @@ fn other_nodes_are_told_again_and_again_while_broadcasts_wait() {
 fn leaders_stay_for_a_while_after_another_node_reports_broadcasts_unless_this_one_drains() {
     let (mut alone, nodes) = (Alone::linked(), Nodes::alone(ME));
     assert!(!alone.keeps_leaders(Duration::ZERO, &nodes));
-    assert!(alone.services.receive_remote(alone.now, Via::From(OTHER, ShardId(0)), None, &Remote::FansOut.encode()));
+    let report = encoded(&Remote::Notice(Notice::FansOut));
+    assert!(alone.services.receive_remote(alone.now, Via::From(OTHER, ShardId(0)), None, &report));
     let times = [FANOUT_REPORT_LASTS / 2, FANOUT_REPORT_LASTS];
     assert_eq!(times.map(|after| alone.keeps_leaders(after, &nodes)), [true, false]);
     let members = vec![Member { id: ME, duties: Duties { is_draining: true, ..Duties::default() } }];

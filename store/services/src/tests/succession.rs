@@ -1,8 +1,10 @@
 //! Three nodes on simulated storage: who takes a range over while one of them is cold, busy or far away.
 
 use super::*;
+use crate::leaderships::Notice;
 use crate::ranges::inbox_id;
 use crate::wire::Remote;
+use crate::wire::tests::decoded;
 use bifro_core::delayed::Delay;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
@@ -109,7 +111,7 @@ impl Trio {
         }
         while storage.do_job() {}
         for RemoteSend { via, tenant, bytes, .. } in out.remote {
-            if self.busy == Some(at) && matches!(Remote::decode(&bytes), Some(Remote::Settled { .. })) {
+            if self.busy == Some(at) && matches!(decoded(&bytes), Some(Remote::Notice(Notice::Settled { .. }))) {
                 continue;
             }
             let (to, via) = match via {

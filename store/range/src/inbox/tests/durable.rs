@@ -127,16 +127,17 @@ impl Kept {
                 InboxEffect::RemoveRoute { receiver: Receiver::Inbox { inbox, subscription, .. }, .. } => {
                     self.places.retain(|&place| place != (inbox, subscription));
                 }
-                InboxEffect::Push { conn, messages, .. } => {
+                InboxEffect::Tell(conn, _, InboxAnswer::Push(messages)) => {
                     self.pushed.entry(name(conn.slot.index)).or_default().extend(messages);
                 }
-                InboxEffect::Attached { result: Ok(attached), to } | InboxEffect::Resume { attached, to, .. } => {
+                InboxEffect::Answer(to, InboxAnswer::Attached(Ok(attached)))
+                | InboxEffect::Resume { attached, to, .. } => {
                     let owner = OwnerRef { inbox: attached.inbox.expect("a place").1, epoch: attached.epoch };
                     self.owners.insert(name(to.req.0 as u32), owner);
                 }
-                InboxEffect::WillDue { stored: Some(stored), .. }
-                | InboxEffect::OwnerLost { stored, .. }
-                | InboxEffect::Redeliver { stored, .. } => self.internals.push(stored),
+                InboxEffect::Publish(InternalPublish::Will { stored: Some(stored), .. })
+                | InboxEffect::Publish(InternalPublish::Loss { stored, .. }) => self.internals.push(stored),
+                InboxEffect::Publish(InternalPublish::HandBack(it)) => self.internals.extend(it.stored),
                 InboxEffect::Fetch { id, span, .. } => fetches.push((id, span)),
                 _ => {}
             }
@@ -351,7 +352,9 @@ fn what_was_pushed_when_the_process_ended_comes_back_in_flight_under_its_identif
     for effect in effects {
         match effect {
             InboxEffect::Resume { attached: found, .. } => attached = Some(found),
-            InboxEffect::Push { messages, .. } => panic!("{messages:?} may have reached the client: it is in flight"),
+            InboxEffect::Tell(_, _, InboxAnswer::Push(messages)) => {
+                panic!("{messages:?} may have reached the client: it is in flight")
+            }
             _ => {}
         }
     }

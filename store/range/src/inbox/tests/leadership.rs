@@ -27,7 +27,9 @@ impl Led {
         let mut effects = vec![];
         let terms = AttachTerms { clean_start: false, expiry_s: 100, will: None };
         table.attach(at(1), TO, conn, &client("c"), &tenant, terms, &mut effects);
-        let Some(InboxEffect::Attached { result: Ok(attached), .. }) = effects.pop() else { panic!("{effects:?}") };
+        let Some(InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached)))) = effects.pop() else {
+            panic!("{effects:?}")
+        };
         let owner = OwnerRef { inbox: attached.inbox.expect("durable").1, epoch: attached.epoch };
         table.subscribe(TO, owner, "a/#", QOS1, &mut effects);
         table.route_added(owner.inbox, 0, Ok(()), &mut effects);
@@ -66,7 +68,9 @@ fn a_session_whose_owner_is_lost_goes_on_as_after_a_broken_connection() {
     let effects = led.run(|led, effects| {
         led.table.attach(at(90), TO, of_node(4), &client("c"), &tenant, AttachTerms::default(), effects);
     });
-    let Some(InboxEffect::Attached { result: Ok(attached), .. }) = effects.first() else { panic!("{effects:?}") };
+    let Some(InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached)))) = effects.first() else {
+        panic!("{effects:?}")
+    };
     assert!(attached.present && attached.in_flight.len() == 2, "{attached:?}");
 }
 
@@ -162,7 +166,10 @@ fn a_connection_that_goes_on_hears_that_it_is_the_owner_also_if_it_lacks_nothing
     assert!(led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects)).is_empty());
     let in_hand = InHand { seqs: vec![], next: InboxSeq(2) };
     let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(3), 0), owner, &in_hand, effects));
-    assert!(matches!(&*effects, [InboxEffect::Push { messages, .. }] if messages.is_empty()), "{effects:?}");
+    assert!(
+        matches!(&*effects, [InboxEffect::Tell(_, _, InboxAnswer::Push(messages))] if messages.is_empty()),
+        "{effects:?}"
+    );
 }
 
 #[test]
@@ -172,7 +179,7 @@ fn a_subscription_waits_for_pushes_that_may_be_lost_with_their_link() {
         let (owner, to) = (led.owner, ReplyTo { announcement, ..TO });
         led.run(|led, effects| led.table.lose_owners(at(3), |_| is_lost, effects));
         let effects = led.run(|led, effects| led.table.subscribe(to, owner, "a/#", QOS1, effects));
-        let [InboxEffect::Subscribed { result: Ok(answer), .. }] = &*effects else { panic!("{effects:?}") };
+        let [InboxEffect::Answer(_, InboxAnswer::Subscribed(Ok(answer)))] = &*effects else { panic!("{effects:?}") };
         assert_eq!(answer.cut.map(|cut| (cut.seq, cut.has_backlog)), Some((InboxSeq(2), has_backlog)));
     }
 }
@@ -189,7 +196,7 @@ fn a_backlog_is_read_again_for_an_owner_on_another_node_so_that_it_is_paced() {
         });
         let in_hand = InHand { seqs: vec![InboxSeq(0)], next: InboxSeq(1) };
         let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(node), 0), owner, &in_hand, effects));
-        let Some(InboxEffect::Push { messages, .. }) = effects.last() else { panic!("{effects:?}") };
+        let Some(InboxEffect::Tell(_, _, InboxAnswer::Push(messages))) = effects.last() else { panic!("{effects:?}") };
         let expected = if is_fetched { (0, true) } else { (2, false) };
         assert_eq!((messages.len(), matches!(effects[0], InboxEffect::Fetch { .. })), expected);
     }
@@ -206,7 +213,7 @@ fn a_large_message_is_paced_only_for_an_owner_on_another_node_that_is_behind() {
         let message = message(&"x".repeat(bytes), QoS::AtLeastOnce);
         let effects = led.run(|led, effects| led.table.insert(at(now), TO, &tenant, &places, &message, None, effects));
         let is_fetched = effects.iter().any(|effect| matches!(effect, InboxEffect::Fetch { .. }));
-        let is_pushed = effects.iter().any(|effect| matches!(effect, InboxEffect::Push { .. }));
+        let is_pushed = effects.iter().any(|effect| matches!(effect, InboxEffect::Tell(_, _, InboxAnswer::Push(_))));
         assert_eq!((is_fetched, is_pushed), (is_paced, !is_paced), "{node} {now} {bytes}");
     }
 }
@@ -236,7 +243,9 @@ fn what_waits_behind_messages_that_are_being_fetched_was_not_in_flight() {
     insert(&mut led, "waits behind it");
     led.run(|led, effects| led.table.lose_owners(at(4), |_| true, effects));
     let effects = attach(&mut led);
-    let Some(InboxEffect::Attached { result: Ok(attached), .. }) = effects.first() else { panic!("{effects:?}") };
+    let Some(InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached)))) = effects.first() else {
+        panic!("{effects:?}")
+    };
     assert!(attached.in_flight.is_empty(), "{:?}", attached.in_flight);
     assert_eq!(attached.next, InboxSeq(2));
 }

@@ -28,7 +28,9 @@ use bifro_core::ids::{
     ConnRef, InboxSeq, NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx, publisher_key,
 };
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::ports::{AttachTerms, Attached, DetachState, InboxMessage, Receiver, SubOptions};
+use bifro_core::ports::{
+    AttachTerms, Attached, DetachState, InboxAnswer, InboxMessage, InternalPublish, OwnerRef, Receiver, SubOptions,
+};
 use bifro_core::settings::{Quota, QuotaLimits, Resource, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -82,24 +84,25 @@ fn message_with(payload: &str, qos: QoS, expiry_at: Option<Instant>, publisher: 
 fn line(effect: &InboxEffect) -> String {
     let text = |message: &Message| String::from_utf8(message.payload().to_owned()).unwrap();
     match effect {
-        InboxEffect::Attached { result: Ok(attached), .. } => format!("attached present={}", attached.present),
-        InboxEffect::Attached { result: Err(refusal), .. } => format!("attach refused {refusal:?}"),
-        InboxEffect::DelayedDue(_) | InboxEffect::ReadDelayed { .. } | InboxEffect::DelayedDone { .. } => {
-            "delayed".into()
-        }
+        InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached))) => format!("attached present={}", attached.present),
+        InboxEffect::Answer(_, InboxAnswer::Attached(Err(refusal))) => format!("attach refused {refusal:?}"),
+        InboxEffect::Publish(InternalPublish::Delayed(_))
+        | InboxEffect::ReadDelayed { .. }
+        | InboxEffect::DelayedDone { .. } => "delayed".into(),
         InboxEffect::Resume { .. } => "attached when settled".into(),
-        InboxEffect::OriginsForgotten { .. } => "settled".into(),
-        InboxEffect::Done { result, .. } => format!("done: {result:?}"),
-        InboxEffect::Found { groups, given, .. } if given.is_empty() => format!("found {groups:?}"),
-        InboxEffect::Found { groups, given, .. } => {
+        InboxEffect::Answer(_, InboxAnswer::Done(result)) => format!("done: {result:?}"),
+        InboxEffect::Answer(_, InboxAnswer::Found { groups, given }) if given.is_empty() => format!("found {groups:?}"),
+        InboxEffect::Answer(_, InboxAnswer::Found { groups, given }) => {
             let given: Vec<_> = given.iter().map(|given| (given.group, given.nonce)).collect();
             format!("found {groups:?}, given {given:?}")
         }
-        InboxEffect::Detached { .. } => "detached".into(),
-        InboxEffect::Subscribed { result, .. } => format!("subscribed {:?}", result.map(|answer| answer.existed)),
-        InboxEffect::Unsubscribed { existed, .. } => format!("unsubscribed {existed}"),
+        InboxEffect::Answer(_, InboxAnswer::Detached) => "detached".into(),
+        InboxEffect::Answer(_, InboxAnswer::Subscribed(result)) => {
+            format!("subscribed {:?}", result.map(|answer| answer.existed))
+        }
+        InboxEffect::Answer(_, InboxAnswer::Unsubscribed { existed }) => format!("unsubscribed {existed}"),
         InboxEffect::Inserted { result, .. } => format!("inserted {result:?}"),
-        InboxEffect::Push { conn, messages, .. } => {
+        InboxEffect::Tell(conn, _, InboxAnswer::Push(messages)) => {
             let each = messages.iter().map(|m| {
                 let seq = m.seq.map_or("-".into(), |seq| format!("{}", seq.0));
                 format!("{seq}:{}", text(&m.message))
@@ -110,16 +113,19 @@ fn line(effect: &InboxEffect) -> String {
         InboxEffect::Fetch { priority: Priority::Bulk, .. } => "fetch more".into(),
         InboxEffect::Fetch { .. } => "fetch in the background".into(),
         InboxEffect::PagePushed { .. } => unreachable!("only the owner of a table adds it"),
-        InboxEffect::Backlog { begins_at, .. } => format!("backlog from {}", begins_at.0),
+        InboxEffect::Tell(_, _, InboxAnswer::Backlog { begins_at }) => format!("backlog from {}", begins_at.0),
         InboxEffect::ReadChunks { .. } => "read chunks".into(),
-        InboxEffect::Lost { conn, .. } => format!("lost {}", conn.slot.index),
+        InboxEffect::Tell(conn, _, InboxAnswer::Lost) => format!("lost {}", conn.slot.index),
         InboxEffect::AddRoute { route, .. } => format!("add route {}", route.filter),
         InboxEffect::RemoveRoute { route, .. } => format!("remove route {}", route.filter),
         InboxEffect::Mark { route, is_away, .. } => format!("mark {} away={is_away}", route.filter),
-        InboxEffect::WillDue { client, will, .. } => format!("will of {}: {}", client.user, text(will)),
-        InboxEffect::Redeliver { route, message, .. } => format!("redeliver {} {}", route.filter, text(message)),
-        InboxEffect::OwnerLost { connection, .. } => format!("report {connection:?}"),
-        InboxEffect::AskAgain { .. } => "ask again".into(),
+        InboxEffect::Publish(InternalPublish::Will { client, will, .. }) => {
+            format!("will of {}: {}", client.user, text(will))
+        }
+        InboxEffect::Publish(InternalPublish::HandBack(it)) => format!("redeliver {} {}", it.filter, text(&it.message)),
+        InboxEffect::Publish(InternalPublish::Loss { connection, .. }) => format!("report {connection:?}"),
+        InboxEffect::Answer(_, InboxAnswer::AskAgain) => "ask again".into(),
+        InboxEffect::Answer(_, answer) | InboxEffect::Tell(.., answer) => format!("{answer:?}"),
         InboxEffect::Behind { .. } => "behind".into(),
         InboxEffect::CaughtUp { to } => format!("{} go on", to.len()),
         InboxEffect::Event(event) => format!("event {}", event.kind.name()),
@@ -156,7 +162,7 @@ impl Driven {
         let lines = effects.iter().map(line).collect();
         for effect in effects {
             match effect {
-                InboxEffect::Attached { result: Ok(attached), .. } => self.attached = *attached,
+                InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached))) => self.attached = *attached,
                 InboxEffect::AddRoute { receiver: Receiver::Inbox { inbox, subscription, .. }, .. } => {
                     self.places.push((inbox, subscription));
                 }
@@ -209,7 +215,7 @@ impl Driven {
         let (places, mut effects) = (self.places.clone(), vec![]);
         self.table.insert(self.now, TO, &self.tenant, &places, message, None, &mut effects);
         let messages = effects.into_iter().filter_map(|effect| match effect {
-            InboxEffect::Push { messages, .. } => Some(messages),
+            InboxEffect::Tell(_, _, InboxAnswer::Push(messages)) => Some(messages),
             _ => None,
         });
         messages.flatten().collect()

@@ -96,7 +96,9 @@ impl Rig {
                 InboxEffect::ReadChunks { first, end, .. } => {
                     read.extend(self.records.range(first..end).map(|(key, value)| (key.clone(), value.clone())));
                 }
-                InboxEffect::Done { .. } | InboxEffect::Subscribed { .. } => self.answers += 1,
+                InboxEffect::Answer(_, InboxAnswer::Done(_)) | InboxEffect::Answer(_, InboxAnswer::Subscribed(_)) => {
+                    self.answers += 1
+                }
                 _ => {}
             }
         }

@@ -8,8 +8,8 @@
 //! range may be about to make, so its learners count as well.
 
 use bifro_core::ids::{NodeId, RangeIdx};
+use bifro_core::wire;
 use bifro_raft::Membership;
-use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
@@ -19,14 +19,16 @@ const ANSWERS_KEPT: usize = 4;
 /// Some nodes.
 pub(super) type NodeIds = SmallVec<NodeId, 8>;
 
-/// The replicas of a range, as its leader has last reported them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replicas {
-    /// Voters and learners.
-    nodes: Vec<u64>,
-    /// How many of them a majority can do without.
-    spare: u16,
-}
+wire!(
+    /// The replicas of a range, as its leader has last reported them.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Replicas {
+        /// Voters and learners.
+        nodes: Vec<u64>,
+        /// How many of them a majority can do without.
+        spare: u16,
+    }
+);
 
 impl From<&Membership> for Replicas {
     fn from(members: &Membership) -> Self {

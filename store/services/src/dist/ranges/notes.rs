@@ -4,73 +4,88 @@
 
 use super::coalition::Replicas;
 use crate::wire::is_filter;
+use bifro_core::wire;
+use bifro_core::wire::{Sink, Source, Wire};
 use bifro_range::dist::{BUCKETS, PackedRoute, records};
-use serde::{Deserialize, Serialize};
 
 /// A request or a reply, with its range.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note<T> {
     pub(crate) range: u16,
     pub(crate) body: T,
 }
 
-/// Goes over the sender's link.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
-    /// Asks the leader of a term for a stream of [`Item`]s. `watch` is the sender's number for the stream.
-    Watch { watch: u32, term: u64, digest: u64 },
-    /// From a node that watches.
-    Watcher { watch: u32, report: Report },
-    /// Asks any node for buckets of its copy. Answered by `Buckets`.
-    Fetch { fetch: u32, buckets: Vec<u8> },
-    /// Asks a node to attest to the sender's copy. Answered by `Attested`, or not at all.
-    Poll { at: u64, digest: u64 },
+impl<T: Wire> Wire for Note<T> {
+    fn put(&self, out: &mut impl Sink) {
+        self.range.put(out);
+        self.body.put(out);
+    }
+
+    fn take(from: &mut impl Source) -> Option<Self> {
+        Some(Self { range: u16::take(from)?, body: T::take(from)? })
+    }
 }
 
-/// What a watcher tells its leader.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Report {
-    /// All routes up to this change are in the sections. The sender has attested to the copies of `holders`.
-    Installed { seq: u64, holders: Vec<u64> },
-    /// Asks for a lease. Answered by `Granted`, as soon as the leader may grant one.
-    Renew { at: u64 },
-    /// Answers `IsTermCurrent`: the sender's replica knows no later term.
-    TermIsCurrent { at: u64 },
-    /// The sender has led the term before. Only `holders` may have a lease from it, or from an earlier leader.
-    Preceded { holders: Vec<u64> },
-}
+wire!(
+    /// Goes over the sender's link.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Request {
+        /// Asks the leader of a term for a stream of [`Item`]s. `watch` is the sender's number for the stream.
+        Watch { watch: u32, term: u64, digest: u64 },
+        /// From a node that watches.
+        Watcher { watch: u32, report: Report },
+        /// Asks any node for buckets of its copy. Answered by `Buckets`.
+        Fetch { fetch: u32, buckets: Vec<u8> },
+        /// Asks a node to attest to the sender's copy. Answered by `Attested`, or not at all.
+        Poll { at: u64, digest: u64 },
+    }
+);
 
-/// Goes back over the receiver's link.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
-    /// From the leader.
-    Stream { watch: u32, item: Item },
-    /// The first of the buckets that were asked for, in that order.
-    Buckets { fetch: u32, buckets: Vec<Vec<u8>> },
-    /// The sender attests to a copy that has all its routes. `digests` is empty if the two copies are equal.
-    Attested { at: u64, term: u64, digests: Vec<u64> },
-}
+wire!(
+    /// What a watcher tells its leader.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Report {
+        /// All routes up to this change are in the sections. The sender has attested to the copies of `holders`.
+        Installed { seq: u64, holders: Vec<u64> },
+        /// Asks for a lease. Answered by `Granted`, as soon as the leader may grant one.
+        Renew { at: u64 },
+        /// Answers `IsTermCurrent`: the sender's replica knows no later term.
+        TermIsCurrent { at: u64 },
+        /// The sender has led the term before. Only `holders` may have a lease from it, or from an earlier leader.
+        Preceded { holders: Vec<u64> },
+    }
+);
 
-/// What a leader tells a watcher.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Item {
-    /// The leader's copy after change `seq`. All later changes follow. `digests` is empty if the copies are equal.
-    Digests { seq: u64, digests: Vec<u64> },
-    /// The next change.
-    Changed {
-        seq: u64,
-        is_added: bool,
-        #[serde(with = "serde_bytes")]
-        record: Vec<u8>,
-    },
-    /// Grants the lease that was requested at `at`, to a copy that has change `confirmed`. It may overtake changes.
-    /// `digest` is that of the leader's copy after change `seq`.
-    Granted { at: u64, confirmed: u64, seq: u64, digest: u64, replicas: Replicas },
-    /// Asks a voter. It answers only if the term is current.
-    IsTermCurrent { at: u64 },
-    /// The leader does not know the watch.
-    Unknown,
-}
+wire!(
+    /// Goes back over the receiver's link.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Reply {
+        /// From the leader.
+        Stream { watch: u32, item: Item },
+        /// The first of the buckets that were asked for, in that order.
+        Buckets { fetch: u32, buckets: Vec<Vec<u8>> },
+        /// The sender attests to a copy that has all its routes. `digests` is empty if the two copies are equal.
+        Attested { at: u64, term: u64, digests: Vec<u64> },
+    }
+);
+
+wire!(
+    /// What a leader tells a watcher.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Item {
+        /// The leader's copy after change `seq`. All later changes follow. `digests` is empty if the copies are equal.
+        Digests { seq: u64, digests: Vec<u64> },
+        /// The next change.
+        Changed { seq: u64, is_added: bool, record: Vec<u8> },
+        /// Grants the lease that was requested at `at`, to a copy that has change `confirmed`. It may overtake changes.
+        /// `digest` is that of the leader's copy after change `seq`.
+        Granted { at: u64, confirmed: u64, seq: u64, digest: u64, replicas: Replicas },
+        /// Asks a voter. It answers only if the term is current.
+        IsTermCurrent { at: u64 },
+        /// The leader does not know the watch.
+        Unknown,
+    }
+);
 
 impl Request {
     /// Whether a lease depends on it. Then it must not wait behind a link's backlog.
@@ -149,8 +164,8 @@ mod tests {
             [Reply::Buckets { fetch, buckets: vec![record("a")] }, Reply::Attested { at, term, digests: vec![] }];
         let requests = requests.into_iter().chain(reports.map(|report| Request::Watcher { watch, report }));
         let replies = replies.into_iter().chain(items.map(|item| Reply::Stream { watch, item }));
-        let requests = requests.map(|body| Remote::RangeRequests { notes: vec![Note { range: 9, body }] });
-        let replies = replies.map(|body| Remote::RangeReplies { notes: vec![Note { range: 9, body }] });
+        let requests = requests.map(|body| Remote::RangeRequests(vec![Note { range: 9, body }]));
+        let replies = replies.map(|body| Remote::RangeReplies(vec![Note { range: 9, body }]));
         check_recorded("range-routes", &Vec::from_iter(requests.chain(replies)));
     }
 

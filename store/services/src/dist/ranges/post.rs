@@ -76,7 +76,7 @@ impl Post {
         }
         while let Some(((node, _), notes)) = self.requests.pop_first() {
             if cx.links.is_up(node) {
-                cx.send_remote(Via::To(node), None, &Remote::RangeRequests { notes });
+                cx.send_remote(Via::To(node), None, &Remote::RangeRequests(notes));
             }
         }
         while let Some(((Sender { peer, arrival }, _), notes)) = self.replies.pop_first() {
@@ -86,7 +86,7 @@ impl Post {
 }
 
 pub(super) fn send_replies(cx: &mut Context, peer: Peer, notes: Vec<Note<Reply>>) {
-    cx.send_remote(peer.via(), None, &Remote::RangeReplies { notes });
+    cx.send_remote(peer.via(), None, &Remote::RangeReplies(notes));
 }
 
 /// Splits a peer's requests among the shards of their ranges. Returns false if one names no range.

@@ -12,33 +12,39 @@ use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
-use serde::{Deserialize, Serialize};
+use bifro_core::wire;
 
-/// What a shard asks a node, or the part of it to which the answer is yes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Renewal {
-    /// When it was asked, in microseconds by the clock of the shard that asks.
-    at: u64,
-    /// That shard, and the number of shards on its node. Bit `n` stands for range `shard + n * shards`.
-    shard: u16,
-    shards: u16,
-    /// Ranges that the node leads: may the shard go on trusting its copy?
-    leases: Bits,
-    /// Ranges that the shard leads: does the node's replica know no later term?
-    terms: Bits,
-}
+wire!(
+    /// What a shard asks a node, or the part of it to which the answer is yes.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Renewal {
+        /// When it was asked, in microseconds by the clock of the shard that asks.
+        at: u64,
+        /// That shard, and the number of shards on its node. Bit `n` stands for range `shard + n * shards`.
+        shard: u16,
+        shards: u16,
+        /// Ranges that the node leads: may the shard go on trusting its copy?
+        leases: Bits,
+        /// Ranges that the shard leads: does the node's replica know no later term?
+        terms: Bits,
+    }
+);
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Bits(#[serde(with = "serde_bytes")] Vec<u8>);
+wire!(
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    struct Bits {
+        bytes: Vec<u8>,
+    }
+);
 
 impl Bits {
     fn insert(&mut self, bit: usize) {
-        self.0.resize(self.0.len().max(bit / 8 + 1), 0);
-        self.0[bit / 8] |= 1 << (bit % 8);
+        self.bytes.resize(self.bytes.len().max(bit / 8 + 1), 0);
+        self.bytes[bit / 8] |= 1 << (bit % 8);
     }
 
     fn iter(&self) -> impl Iterator<Item = usize> {
-        (0..8 * self.0.len()).filter(|bit| self.0[bit / 8] >> (bit % 8) & 1 == 1)
+        (0..8 * self.bytes.len()).filter(|bit| self.bytes[bit / 8] >> (bit % 8) & 1 == 1)
     }
 
     fn filter(&self, mut keeps: impl FnMut(usize) -> bool) -> Self {
@@ -139,7 +145,7 @@ impl Ranges<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::tests::check_recorded;
+    use crate::wire::tests::{check_recorded, encoded};
 
     const LAYOUT: Layout = Layout { shard: ShardId(1), shards: 4, ranges: 1_024, seed: 0 };
 
@@ -158,7 +164,7 @@ mod tests {
         let mut named: Vec<_> = all.bits().map(|bit| all.range(bit)).collect();
         named.sort_unstable();
         assert_eq!(named, Vec::from_iter(LAYOUT.local_ranges()));
-        assert_eq!(Remote::Renew(all).encode().len(), 13 + 2 * 256 / 8);
+        assert_eq!(encoded(&Remote::Renew(all)).len(), 13 + 2 * 256 / 8);
     }
 
     #[test]

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::retain::{RELEASED_PER_TURN, STEP_BYTES, STEP_TOPICS};
+use crate::retain::{ReplicaAnswer, ReplicaRequest};
 use crate::wire::Remote;
+use crate::wire::tests::{decoded, encoded};
 use bifro_core::roles::Roles;
 use bifro_core::timing::{
     COMPARISON_REPEAT_DELAY, RETAIN_NODE_SILENCE_MAX, RETAIN_NODES_MET_WITHIN, RETURNING_RETAIN_NODE_WAIT,
@@ -92,7 +94,7 @@ impl Cluster {
     fn watch(&mut self, key: Key) -> Vec<Vec<Remote>> {
         let mut portions = Vec::new();
         loop {
-            let queued = self.links[&key].there.iter().map(|send| Remote::decode(&send.bytes).expect("valid"));
+            let queued = self.links[&key].there.iter().map(|send| decoded(&send.bytes).expect("valid"));
             let portion: Vec<_> = queued.collect();
             portion.iter().for_each(|_| self.carry(key, true));
             portions.push(portion);
@@ -104,7 +106,14 @@ impl Cluster {
 }
 
 fn offered(messages: &[Remote]) -> usize {
-    messages.iter().map(|message| if let Remote::Offer { offers } = message { offers.len() } else { 0 }).sum()
+    messages
+        .iter()
+        .map(
+            |message| {
+                if let Remote::ReplicaRequest(ReplicaRequest::Offer { offers }) = message { offers.len() } else { 0 }
+            },
+        )
+        .sum()
 }
 
 #[test]
@@ -283,8 +292,8 @@ fn only_the_buckets_that_differ_are_offered() {
         (0..changes).for_each(|_| _ = cluster.retain(0, 0, "t/07", "new"));
         cluster.announce_nodes();
         cluster.link((0, 0, 3));
-        let sent = cluster.watch((0, 0, 3)).concat();
-        assert!(sent.contains(&Remote::RetainedSynced));
+        let sent = cluster.watch((0, 0, 3)).into_iter().flatten().collect::<Vec<_>>();
+        assert!(sent.iter().any(|message| matches!(message, Remote::ReplicaRequest(ReplicaRequest::RetainedSynced))));
         assert_eq!(offered(&sent), changes);
     }
 }
@@ -298,7 +307,9 @@ fn what_a_node_lacks_is_sent_in_steps_of_bounded_size() {
     cluster.announce_nodes();
     cluster.link_all(1);
     let portions = cluster.watch((0, 0, 1));
-    let replicas = |portion: &Vec<Remote>| portion.iter().filter(|of| matches!(of, Remote::Retain { .. })).count();
+    let replicas = |portion: &Vec<Remote>| {
+        portion.iter().filter(|of| matches!(of, Remote::ReplicaRequest(ReplicaRequest::Retain { .. }))).count()
+    };
     assert_eq!(portions.iter().map(|portion| offered(portion)).max(), Some(STEP_TOPICS));
     assert_eq!(portions.iter().map(replicas).max(), Some(2));
     assert_eq!(cluster.retained(1), all(&payload));
@@ -325,13 +336,16 @@ fn a_link_that_ends_at_any_point_of_a_comparison_leaves_nothing_out() {
 fn digests_of_another_length_and_buckets_of_another_shard_s_range_are_refused() {
     let mut cluster = Cluster::new(9, 2);
     let messages = [
-        (Via::From(idx(0), ShardId(0)), Remote::Digests { range: 0, digests: vec![1; 3] }),
-        (Via::To(idx(0)), Remote::Differing { range: 1, buckets: vec![0] }),
-        (Via::To(idx(0)), Remote::Differing { range: 2, buckets: vec![0] }),
+        (
+            Via::From(idx(0), ShardId(0)),
+            Remote::ReplicaRequest(ReplicaRequest::Digests { range: 0, digests: vec![1; 3] }),
+        ),
+        (Via::To(idx(0)), Remote::ReplicaAnswer(ReplicaAnswer::Differing { range: 1, buckets: vec![0] })),
+        (Via::To(idx(0)), Remote::ReplicaAnswer(ReplicaAnswer::Differing { range: 2, buckets: vec![0] })),
     ];
     for (via, message) in messages {
         let receive = |services: &mut RangeServices, now, _: &TenantCtx| {
-            services.receive_remote(now, via, None, &message.encode())
+            services.receive_remote(now, via, None, &encoded(&message))
         };
         assert!(!cluster.call(1, ShardId(0), receive), "{message:?}");
     }

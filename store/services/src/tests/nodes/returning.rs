@@ -1,17 +1,18 @@
 //! A node is declared dead and returns as the same process. The shards of another node learn that at different times.
 
 use super::*;
-use crate::inbox::{Caller, InboxAnswer, InboxRequest};
-use crate::leaderships::{LeadershipMessage, Leaderships};
+use crate::inbox::{Caller, LeaderAnswer};
+use crate::leaderships::{Announcement, LeadershipMessage, Leaderships, Notice};
 use crate::wire::Remote;
+use crate::wire::tests::encoded;
 use bifro_core::nodes::Member;
-use bifro_core::ports::{InHand, InboxOwner, Origin, PortError};
+use bifro_core::ports::{Asker, InHand, InboxAnswer, InboxOwner, InboxRequest, Origin, PortError};
 use bifro_core::roles::Duties;
 
 /// Node 1 hears that `leader` leads range 0.
 fn announce(cluster: &mut Cluster, leader: NodeIdx, term: u64) {
     cluster.call(1, ShardId(0), |services, now, _| {
-        let leads = Remote::Leads { range: 0, term }.encode();
+        let leads = encoded(&Remote::Announcement(Announcement::Leads { range: RangeIdx(0), term }));
         services.receive_remote(now, Via::To(leader), None, &leads)
     });
 }
@@ -138,7 +139,7 @@ fn client_ids_registered_after_a_return_are_kept_by_a_shard_that_learns_late_of_
 fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_announced_before() {
     let mut cluster = two_nodes(1);
     come_back_to_the_first_shard(&mut cluster);
-    let announcement = Remote::Leads { range: 0, term: 1 }.encode();
+    let announcement = encoded(&Remote::Announcement(Announcement::Leads { range: RangeIdx(0), term: 1 }));
     let read = cluster
         .call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
     assert!(read && cluster.nodes[1].shards[0].cluster().are_ranges_led);
@@ -151,7 +152,8 @@ fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_anno
 fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails_only_that_range() {
     let mut cluster = two_nodes(2);
     let lead = |cluster: &mut Cluster, range| {
-        let leads = Message::Leadership(LeadershipMessage::Leads { range: RangeIdx(range), term: 1 });
+        let leads = Announcement::Leads { range: RangeIdx(range), term: 1 };
+        let leads = Message::Leadership(LeadershipMessage::Announcement(leads));
         cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), leads));
     };
     lead(&mut cluster, 1);
@@ -159,7 +161,7 @@ fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails
     cluster.cut((0, 0, 1));
     cluster.notice((0, 0, 1));
     cluster.link((0, 0, 1));
-    let (via, follows) = (Via::From(idx(0), ShardId(0)), Remote::Follows.encode());
+    let (via, follows) = (Via::From(idx(0), ShardId(0)), encoded(&Remote::Notice(Notice::Follows)));
     for expected in [[false, false], [false, true], [true, true]] {
         let services = &cluster.nodes[1].shards[0];
         let followed = Some(services.followed_by(idx(0), ShardId(0)));
@@ -183,16 +185,17 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     cluster.link((1, 0, 0));
     cluster.run_until_idle();
     let (req, range, conn, client) = (ReqId(1), RangeIdx(0), conn(ShardId(0), 7), client("c"));
-    let answer = |cluster: &mut Cluster, announcement, answer: InboxAnswer| {
-        let bytes = Remote::Inbox(answer.to_wire(Caller::of(conn, announcement), Instant::default())).encode();
+    let answer = |cluster: &mut Cluster, announcement, (asker, answer)| {
+        let caller = Caller::of(conn, announcement);
+        let bytes = encoded(&Remote::InboxAnswer(LeaderAnswer { caller, asker, answer }));
         cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &bytes));
     };
-    let push = || InboxAnswer::Push { conn, messages: Vec::new() };
+    let push = || (Asker::Owner(conn.slot), InboxAnswer::Push(Vec::new()));
     let owns = |cluster: &Cluster| cluster.nodes[1].shards[0].owns_inbox(conn.slot);
     announce(&mut cluster, idx(0), 1);
-    let attach = InboxRequest::Attach { req, conn, tenant: TENANT, client: client.clone(), terms: Default::default() };
-    cluster.call(1, ShardId(0), |services, now, _| services.inbox.ask(&mut services.cx, now, range, attach));
-    answer(&mut cluster, 1, InboxAnswer::Attached { req, result: Ok(Box::default()) });
+    let attach = InboxRequest::Attach { conn, tenant: TENANT, client: client.clone(), terms: Default::default() };
+    cluster.call(1, ShardId(0), |services, now, _| services.inbox.ask(&mut services.cx, now, req, range, attach));
+    answer(&mut cluster, 1, (Asker::Request(req), InboxAnswer::Attached(Ok(Box::default()))));
     assert!(owns(&cluster));
     announce(&mut cluster, idx(0), 2);
     assert!(!owns(&cluster), "another one leads");

@@ -122,7 +122,9 @@ fn a_connection_that_replaces_an_attached_one_does_not_publish_again_after_pubre
     let mut effects = vec![];
     let terms = AttachTerms { expiry_s: 100, ..AttachTerms::default() };
     kept.table.attach(kept.now, TO, conn(2), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
-    let [InboxEffect::Lost { .. }, InboxEffect::Attached { result: Ok(attached), .. }] = &effects[..] else {
+    let [InboxEffect::Tell(_, _, InboxAnswer::Lost), InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached)))] =
+        &effects[..]
+    else {
         panic!("nothing is pushed again: {effects:?}");
     };
     assert_eq!(attached.in_flight.iter().map(|sent| sent.released).collect::<Vec<_>>(), [true, false]);

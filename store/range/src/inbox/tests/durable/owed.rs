@@ -46,7 +46,11 @@ fn only_the_owner_learns_where_its_backlog_begins() {
         let mut effects = Vec::new();
         kept.table.find_backlog(owner, &mut effects);
         effects.pop().map(|effect| {
-            if let InboxEffect::Backlog { begins_at, .. } = effect { begins_at.0 } else { panic!("{effect:?}") }
+            if let InboxEffect::Tell(_, _, InboxAnswer::Backlog { begins_at }) = effect {
+                begins_at.0
+            } else {
+                panic!("{effect:?}")
+            }
         })
     };
     assert_eq!(begins_at(&kept, owner), Some(1));
