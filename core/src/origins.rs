@@ -30,6 +30,10 @@ pub type OriginKey = (u16, Slot, u16, u64);
 /// The group id that means all groups.
 const GROUPS: u64 = u64::MAX;
 
+/// The group id under which a range notes that it has refused a publish. So that note is deleted with the other notes
+/// of the publish, also by release 0.5.
+pub const REFUSED: u64 = u64::MAX - 1;
+
 /// The key of an origin.
 #[must_use]
 pub const fn origin_key(origin: &Origin) -> OriginKey {
@@ -40,11 +44,12 @@ const fn with_group((range, slot, packet_id, _): OriginKey, group: u64) -> Origi
     (range, slot, packet_id, group)
 }
 
-/// The id of a tenant's shared group, as used in [`Origin::group`]. `filter` has no prefix.
+/// The id of a tenant's shared group, as used in [`Origin::group`]. `filter` has no prefix. It is never 0 or
+/// one of the reserved ids.
 #[must_use]
 pub fn group_id(filter: &str, group: &GroupName) -> u64 {
     let parts: [&[u8]; 3] = [filter.as_bytes(), group.name.as_bytes(), &[group.ordered.into()]];
-    keyed_hash(0, &parts).clamp(1, GROUPS - 1)
+    keyed_hash(0, &parts).clamp(1, REFUSED - 1)
 }
 
 /// The connection and sequence number of the publish that was accepted under a packet identifier.

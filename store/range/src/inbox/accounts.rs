@@ -40,16 +40,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
 use bifro_core::message::{Message, QoS};
-use bifro_core::origins::{Note, OriginKey, Origins, Seen, note_of, origin_key};
+use bifro_core::origins::{Note, OriginKey, Origins, REFUSED, Seen, note_of, origin_key};
 use bifro_core::ports::{FutureWill, Given, Origin, SubOptions};
 use bifro_core::time::{Calendar, Instant};
 use bifro_core::timing::NUMBERS_KEPT_FOR;
 use core::ops::Range;
 use core::time::Duration;
 use smallvec::SmallVec;
-
-/// The group under which a refusal is noted. So it is deleted with the other notes of its publish, also by release 0.5.
-const REFUSED: u64 = u64::MAX - 1;
 
 /// First byte of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
