@@ -23,7 +23,7 @@ use super::trailer;
 use super::transfer::read_lookups;
 use crate::dist::RouteFilter;
 use crate::record::{Reader, RecordError, read_client, read_message};
-use crate::span::{LoadTerms, Span};
+use crate::span::Span;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -86,9 +86,8 @@ impl<'a> Key<'a> {
 }
 
 impl Loader {
-    /// Loads into `table`, which must be empty.
-    pub fn new(mut table: InboxTable, LoadTerms { changed_in, leads_in }: LoadTerms) -> Self {
-        table.accounts.summaries.term = leads_in;
+    /// Loads into `table`, which must be empty. No leader of a term after `changed_in` has changed the records.
+    pub fn new(table: InboxTable, changed_in: u64) -> Self {
         let (last_generation, queues, sessions, transferred) = Default::default();
         Self {
             table,

@@ -70,7 +70,6 @@ mod will;
 pub use accounts::{SESSION_KEYS, queued_keys};
 pub use ahead::{AckWait, PushedAhead};
 pub use allowance::Allowance;
-pub use bifro_core::span::LoadTerms;
 pub use blob_chunk::{BlobChunk, within_batch};
 pub use delayed::{DelayedTotals, SendWindow};
 pub use effect::InboxEffect;

@@ -2,16 +2,16 @@
 //!
 //! | key after [`PREFIX`] | value |
 //! |---|---|
-//! | mark | the term of the leader that keeps these records; a number above those of all shared messages |
+//! | mark | the last term for which these records are valid; a number above those of all shared messages |
 //! | summary, slot | the session's [`PagedOut`]; whether it may have other messages with a record |
 //! | readers, number | how many sessions have this [shared message](super::shared) paged out |
 //!
 //! A session has a summary if it has paged-out messages, or if it is absent and has any message with a record. The mark
 //! exists while some session has one. They change in the same log entry as the messages that they describe.
 //!
-//! Release 0.3 does not read these keys, and changes queues without them. So they count only if the mark is of the last
-//! leader that has changed the range. If not, the [load](super::load) reads all messages and writes them again. That is
-//! the migration too: it changes no message, so it can be repeated.
+//! Release 0.3 changes queues without these records, and could run between two leaders of 0.4. So the marks of 0.4 and
+//! 0.5 name their leader's term, and count only if no later leader has changed the range. Without a valid mark, the
+//! [load](super::load) reads all messages and writes the summaries. That changes no message, so it can be repeated.
 
 use super::accounts::{Key, Kind};
 use super::paged_out::PagedOut;
@@ -26,6 +26,9 @@ pub(super) const PREFIX: [u8; 2] = [Kind::Chunk as u8, u8::MAX];
 pub(super) const MARK: u8 = 0;
 pub(super) const SUMMARY: u8 = 1;
 pub(super) const READERS: u8 = 2;
+
+/// The term in a new mark. Every release that can open the data from now on keeps the summaries.
+const ALL_TERMS: u64 = u64::MAX;
 
 /// Numbers of shared messages that one write of the mark reserves.
 const SHARED_RESERVED: u64 = if cfg!(test) { 3 } else { 1 << 20 };
@@ -81,8 +84,6 @@ impl Summary {
 /// The state of these records in a table.
 #[derive(Debug, Default)]
 pub(super) struct Summaries {
-    /// The term of this leader.
-    pub(super) term: u64,
     /// As it is stored.
     pub(super) mark: Option<Mark>,
     /// Sessions that have a summary.
@@ -94,7 +95,7 @@ pub(super) struct Summaries {
 impl Summaries {
     fn is_mark_outdated(&self, last_shared: u64) -> bool {
         match self.mark {
-            Some(Mark { term, shared_below }) => self.count == 0 || term != self.term || shared_below <= last_shared,
+            Some(Mark { term, shared_below }) => self.count == 0 || term != ALL_TERMS || shared_below <= last_shared,
             None => self.count > 0,
         }
     }
@@ -150,7 +151,7 @@ impl InboxTable {
         if !summaries.is_mark_outdated(accounts.shared.last) {
             return;
         }
-        let mark = Mark { term: summaries.term, shared_below: accounts.shared.last + SHARED_RESERVED };
+        let mark = Mark { term: ALL_TERMS, shared_below: accounts.shared.last + SHARED_RESERVED };
         summaries.mark = (summaries.count > 0).then_some(mark);
         match summaries.mark {
             None => changes.delete(&key_of(MARK, &[])),

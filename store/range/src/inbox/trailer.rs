@@ -1,7 +1,7 @@
 //! The fields that a session's record has gained since its format was fixed.
 //!
-//! Each is written as a message in flight that does not exist, which earlier releases skip. So they still open the
-//! record, and the way back from an upgrade stays open.
+//! Each is written as a message in flight that does not exist, which a release that lacks the field skips. So the
+//! previous release still opens the record, and the way back from an upgrade stays open.
 
 use super::session::{Inbox, Presence};
 use alloc::boxed::Box;

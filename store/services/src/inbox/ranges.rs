@@ -113,7 +113,7 @@ impl InboxService {
     ) -> Result<(), HostError> {
         let id = inbox_id(range);
         let terms = host.load_terms(id).ok_or(HostError::Member { range: id })?;
-        let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed), terms);
+        let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed), terms.changed_in);
         loop {
             let spans =
                 loader.next_keys().map_err(|source| HostError::Record { range: id, key: Vec::new(), source })?;

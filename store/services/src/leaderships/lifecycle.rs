@@ -99,7 +99,7 @@ impl Lifecycle {
         let stage = &mut self.stages[cx.layout.local(range)];
         let Stage::Waiting { term } = *stage else { return };
         let Some(terms) = cx.host.as_ref().and_then(|host| host.load_terms(inbox_id(range))) else { return };
-        let loader = Box::new(Loader::new(inbox.table_to_load(cx, range), terms));
+        let loader = Box::new(Loader::new(inbox.table_to_load(cx, range), terms.changed_in));
         *stage = Stage::Loading { term, loader, tenants: HashMap::new() };
         self.load(cx, range, &[], true);
     }

@@ -62,7 +62,7 @@ impl Rig {
     fn successor(&self, ahead_us: i64) -> Self {
         let mut next = Self { records: self.records.clone(), now: self.now, ..Self::new() };
         next.table.set_calendar(Calendar::ahead_by(ahead_us));
-        let mut loader = Loader::new(next.table, FIRST_TERM);
+        let mut loader = Loader::new(next.table, 0);
         disk::load(&mut loader, &next.records, &next.tenant);
         Self { table: loader.finish(self.now, Some(InboxSeq(1)), &mut vec![]), ..next }
     }

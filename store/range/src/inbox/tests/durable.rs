@@ -84,7 +84,7 @@ impl Kept {
         let tenant = tenant(self.tenant.settings.inbox_messages_max);
         let mut kept =
             Self { records: self.records.clone(), now: self.now, tenant, term: self.term + 1, ..Self::new() };
-        let mut loader = Loader::new(table, LoadTerms { changed_in: self.term, leads_in: kept.term });
+        let mut loader = Loader::new(table, self.term);
         kept.messages_loaded = disk::load(&mut loader, &self.records, &kept.tenant);
         let mut effects = vec![];
         kept.table = loader.finish(self.now, first, &mut effects);

@@ -128,7 +128,7 @@ fn a_load_that_is_given_up_gives_the_quotas_back() {
         Change::Put { key, value, .. } => Some((key.to_vec(), value.to_vec())),
         Change::Delete { .. } => None,
     });
-    let (next, mut loader) = (Driven::new(), Loader::new(InboxTable::durable(RangeIdx(0), SEED), FIRST_TERM));
+    let (next, mut loader) = (Driven::new(), Loader::new(InboxTable::durable(RangeIdx(0), SEED), 0));
     let tenant = Arc::new(TenantCtx { quota: next.tenant.quota.clone(), ..Driven::new().tenant });
     disk::load(&mut loader, &puts.collect(), &tenant);
     assert_eq!(next.used(Resource::TotalSharedSubscriptions), 1);

@@ -36,7 +36,6 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 
 const SEED: u64 = 7;
-const FIRST_TERM: LoadTerms = LoadTerms { changed_in: 0, leads_in: 1 };
 const TO: ReplyTo = ReplyTo { node: NodeIdx::HERE, shard: ShardId(1), announcement: 0, req: ReqId(1) };
 
 const QOS0: SubOptions = SubOptions {

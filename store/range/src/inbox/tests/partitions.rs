@@ -152,7 +152,7 @@ impl Rig {
 
     fn restart(&mut self) {
         self.table = InboxTable::durable(RangeIdx(0), SEED);
-        let mut loader = Loader::new(InboxTable::durable(RangeIdx(0), SEED), FIRST_TERM);
+        let mut loader = Loader::new(InboxTable::durable(RangeIdx(0), SEED), 0);
         disk::load(&mut loader, &self.records, &self.tenant);
         self.table = loader.finish(self.now, Some(InboxSeq(1)), &mut vec![]);
     }

@@ -78,6 +78,10 @@ impl Kept {
         lead(&mut old);
         old.records.retain(|key, _| !disk::is_summary(key));
         old.records.extend(self.records.clone().into_iter().filter(|(key, _)| disk::is_summary(key)));
+        // Release 0.4 has written the mark before, with its term.
+        if let Some(mark) = old.records.get_mut(&*summaries::key_of(summaries::MARK, &[])) {
+            mark[1..9].copy_from_slice(&self.term.to_le_bytes());
+        }
         old.recovered().0
     }
 }
@@ -151,7 +155,7 @@ fn broadcasts_and_messages_of_groups_need_no_memory_and_no_load_reads_them() {
         let (mut kept, _) = kept.recovered();
         assert_eq!((kept.messages_loaded, kept.table.totals().messages), (0, 120));
         assert_eq!([0, 1, 2].map(|who| kept.drain(who)), [(); 3].map(|()| numbers(40)));
-        assert_eq!(kept.kinds(), [1, 3, 3, 3, 4, 4, 4], "nothing is left that release 0.3 does not know");
+        assert_eq!(kept.kinds(), [1, 3, 3, 3, 4, 4, 4], "no summary is left");
     }
 }
 
