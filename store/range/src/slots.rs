@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 use bifro_core::ids::Slot;
+use core::ops::{Index, IndexMut};
 
 #[derive(Debug)]
 struct Place<T> {
@@ -23,6 +24,23 @@ pub(crate) struct SlotTable<T> {
 impl<T> Default for SlotTable<T> {
     fn default() -> Self {
         Self { places: Vec::new(), free: Vec::new(), last_generation: 0 }
+    }
+}
+
+/// For a slot that cannot be stale, because the same call has found or made it.
+impl<T> Index<Slot> for SlotTable<T> {
+    type Output = T;
+
+    #[track_caller]
+    fn index(&self, slot: Slot) -> &T {
+        self.occupant(slot).expect("the slot is in use")
+    }
+}
+
+impl<T> IndexMut<Slot> for SlotTable<T> {
+    #[track_caller]
+    fn index_mut(&mut self, slot: Slot) -> &mut T {
+        self.occupant_mut(slot).expect("the slot is in use")
     }
 }
 

@@ -27,7 +27,7 @@ impl InboxTable {
     /// Ends a session, or removes more of its remains.
     pub(super) fn end(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
         let (range, internal) = (self.range(), self.internals_of(slot));
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        let inbox = &mut self.inboxes[slot];
         self.index.remove(inbox);
         inbox.give_up_waiting(&mut self.accounts, effects);
         if let Presence::Detached { will: Some((_, will)), .. } = &inbox.presence {
@@ -66,7 +66,7 @@ impl InboxTable {
     /// Ends a session for an operator. If it has a will, it stays, unseen, until that is published.
     pub(super) fn expire_now(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
         self.dismiss_owner(now, slot, effects);
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        let inbox = &mut self.inboxes[slot];
         inbox.give_up_owner(now, &mut self.accounts);
         if let Presence::Detached { expires_at, .. } = &mut inbox.presence {
             *expires_at = Some(now);
@@ -81,7 +81,7 @@ impl InboxTable {
 
     pub(super) fn keep_remains(&mut self, until: Instant, slot: Slot) {
         let epoch = self.take_epoch();
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        let inbox = &mut self.inboxes[slot];
         Arc::make_mut(&mut inbox.client).user = format!("{REMAINS}{}", slot.index).into();
         (inbox.is_apart, inbox.epoch) = (true, epoch);
         inbox.presence = Presence::Detached { expires_at: Some(until), will: None };

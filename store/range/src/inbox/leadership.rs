@@ -27,7 +27,7 @@ impl InboxTable {
     /// Handles the loss of connections on other nodes. Their sessions wait for them to reattach.
     pub fn lose_owners(&mut self, now: Instant, is_lost: impl Fn(ConnRef) -> bool, effects: &mut Vec<InboxEffect>) {
         for slot in self.slots() {
-            let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
+            let inbox = &mut self.inboxes[slot];
             let Presence::Attached(conn, ..) = inbox.presence else { continue };
             if conn.node == NodeIdx::HERE || !is_lost(conn) {
                 continue;
@@ -43,7 +43,7 @@ impl InboxTable {
     /// Starts the period in which owners must reattach to a new leader.
     pub fn expect_owners(&mut self, now: Instant) {
         for slot in self.slots() {
-            let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
+            let inbox = &mut self.inboxes[slot];
             if let Presence::Expected { until: until @ None, .. } = &mut inbox.presence {
                 *until = Some(now + REATTACH_WITHIN);
                 self.set_deadline(slot);
@@ -57,7 +57,7 @@ impl InboxTable {
     /// process, or None if the process is alive.
     pub fn review_owners(&mut self, now: Instant, grace_of: impl Fn(Option<u64>) -> Option<Grace>) {
         for slot in self.slots() {
-            let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
+            let inbox = &mut self.inboxes[slot];
             let Presence::Expected { until: Some(until), is_silent, terms } = &mut inbox.presence else { continue };
             let grace = grace_of(terms.connection.as_ref().map(|connection| connection.nonce));
             let is_replaced = self.waiters.contains_key(&slot);

@@ -317,7 +317,7 @@ impl Loader {
         let calendar = table.accounts.calendar;
         table.schedules.start(now, table.dates_read_by.unwrap_or(calendar), calendar);
         for (slot, first_unused) in sessions {
-            let Some(inbox) = table.inboxes.occupant_mut(slot) else { continue };
+            let inbox = &mut table.inboxes[slot];
             let was_attached = was_attached(inbox);
             inbox.has_loaded_dates = !was_attached && !inbox.has_ended();
             inbox.left_at = inbox.left_at.min(now);

@@ -19,8 +19,8 @@ use bifro_mqtt::topic::filter_matches;
 impl InboxTable {
     /// Writes the record of a subscription that was just made.
     pub(super) fn put_subscription(&mut self, slot: Slot, full: &str, wants_retained: bool) {
-        let Some(Inbox { subscriptions, activity, .. }) = self.inboxes.occupant_mut(slot) else { return };
-        let Some((place, subscription)) = subscriptions.find(full) else { return };
+        let Inbox { subscriptions, activity, .. } = &mut self.inboxes[slot];
+        let (place, subscription) = subscriptions.find(full).expect("it was just made");
         if wants_retained && self.accounts.is_durable() {
             let activity = activity.to_mut();
             activity.lookups.retain(|lookup| *lookup.full != *full);

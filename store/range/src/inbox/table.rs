@@ -151,7 +151,7 @@ impl InboxTable {
             self.withdraw_farewell(slot);
             let is_none = |inbox: &Inbox| inbox.keeps_only_a_will && inbox.subscriptions.iter().next().is_none();
             let is_over = |inbox: &Inbox| inbox.is_expired(now) || is_none(inbox);
-            if !terms.clean_start && !self.inboxes.occupant(slot).is_some_and(is_over) {
+            if !terms.clean_start && !is_over(&self.inboxes[slot]) {
                 self.resume(now, to, conn, client, slot, (terms, &tenant.settings), effects);
                 return;
             }
@@ -216,7 +216,7 @@ impl InboxTable {
             return (Some(own), true);
         }
         let first = entered(&client.client_id);
-        let has_other_user = |slot| self.inboxes.occupant(slot).is_some_and(|inbox| inbox.client.user != client.user);
+        let has_other_user = |slot| self.inboxes[slot].client.user != client.user;
         let is_taken = owner == SessionOwner::User && first.is_some_and(has_other_user);
         if is_taken { (None, true) } else { (first, false) }
     }
@@ -237,7 +237,7 @@ impl InboxTable {
         let (range, durable, conn) = (self.range, self.accounts.is_durable(), applicant.conn);
         self.wake(slot, effects);
         let epoch = self.take_epoch();
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        let inbox = &mut self.inboxes[slot];
         inbox.give_up_waiting(&mut self.accounts, effects);
         inbox.epoch = epoch;
         inbox.client = client.clone();
@@ -442,6 +442,7 @@ impl InboxTable {
         effects: &mut Vec<InboxEffect>,
     ) {
         let receiver = Receiver::Inbox { range: self.range, inbox, subscription };
+        // The session or the subscription may have ended meanwhile, which has answered all who waited.
         let Some(inbox) = self.inboxes.occupant_mut(inbox) else { return };
         let Some(entry) = inbox.subscriptions.at_mut(subscription) else { return };
         match result {
@@ -452,10 +453,9 @@ impl InboxTable {
             }
             Err(refusal) => {
                 let full = entry.full.clone();
-                if let Some((_, entry)) = inbox.subscriptions.remove(&full) {
-                    self.accounts.delete_subscription(inbox.slot, subscription);
-                    inbox.drop_subscription(receiver, entry, Some(refusal), effects);
-                }
+                let (_, entry) = inbox.subscriptions.remove(&full).expect("it was just found");
+                self.accounts.delete_subscription(inbox.slot, subscription);
+                inbox.drop_subscription(receiver, entry, Some(refusal), effects);
             }
         }
     }
@@ -496,9 +496,7 @@ impl InboxTable {
 
     /// Writes the record of a session.
     pub(super) fn put_session(&mut self, slot: Slot) {
-        if let Some(inbox) = self.inboxes.occupant(slot) {
-            self.accounts.put_session(inbox);
-        }
+        self.accounts.put_session(&self.inboxes[slot]);
     }
 
     /// As [`Self::put_session`], unless the session has or expects an owner.

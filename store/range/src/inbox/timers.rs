@@ -34,10 +34,9 @@ impl InboxTable {
                 return;
             }
             let Some(slot) = self.deadlines.pop_due(now) else { return };
-            if let Some(inbox) = self.inboxes.occupant_mut(slot) {
-                inbox.deadline = None;
-                held += inbox.queue.len() - inbox.queue.paged_out().messages + inbox.subscriptions.len();
-            }
+            let inbox = self.inboxes.occupant_mut(slot).expect("a session's deadline ends with it");
+            inbox.deadline = None;
+            held += inbox.queue.len() - inbox.queue.paged_out().messages + inbox.subscriptions.len();
             self.fire_and_write(now, slot, effects);
         }
     }
@@ -45,7 +44,7 @@ impl InboxTable {
     /// Runs the due timers of a session without an owner, sets its next deadline and writes its record.
     pub(super) fn fire_and_write(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
         let (range, internal) = (self.range(), self.internals_of(slot));
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        let inbox = &mut self.inboxes[slot];
         if matches!(inbox.presence, Presence::Expected { until: Some(until), .. } if until <= now) {
             inbox.give_up_owner(now, &mut self.accounts);
         }

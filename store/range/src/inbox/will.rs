@@ -70,8 +70,8 @@ impl InboxTable {
         effects: &mut Vec<InboxEffect>,
     ) -> bool {
         let found = self.find(tenant, client).0.filter(|_| self.accounts.is_durable());
-        let Some(inbox) = found.and_then(|slot| self.inboxes.occupant_mut(slot)) else { return true };
-        let slot = inbox.slot;
+        let Some(slot) = found else { return true };
+        let inbox = &mut self.inboxes[slot];
         match &mut inbox.presence {
             Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
                 // A request is repeated when the leader changes, and must not publish its own will.
@@ -105,7 +105,7 @@ impl InboxTable {
 
     /// Tells the owner of a session to close. It counts as lost unless it has detached by `deadline`.
     pub(super) fn dismiss_owner(&mut self, deadline: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        let inbox = &mut self.inboxes[slot];
         match &mut inbox.presence {
             &mut Presence::Attached(conn, announcement, _) => {
                 effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Lost));
@@ -164,7 +164,10 @@ impl InboxTable {
         if let InternalKind::Delayed(id) = internal.kind {
             return is_open && self.finish_delayed(slot.index, id);
         }
-        let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|_| is_open) else { return false };
+        if !is_open {
+            return false;
+        }
+        let inbox = &mut self.inboxes[slot];
         if let InternalKind::HandBack(seq) = internal.kind {
             inbox.remove(seq, &mut self.accounts);
             inbox.update_accounts(&mut self.accounts);
@@ -179,7 +182,7 @@ impl InboxTable {
     /// Forgets a session's lost connection, and its will if that is on its way. The caller sets the deadline and writes
     /// the record.
     pub(super) fn withdraw_farewell(&mut self, slot: Slot) {
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        let inbox = &mut self.inboxes[slot];
         let Some(farewell) = inbox.activity.get_mut().map(|it| core::mem::take(&mut it.farewell)) else { return };
         if let (Presence::Detached { will, .. }, true) = (&mut inbox.presence, farewell.is_begun) {
             *will = None;
@@ -189,7 +192,7 @@ impl InboxTable {
 
     /// Takes the delayed will out of a session that a new connection ends. It is due then [MQTT5-3.1.3-9].
     pub(super) fn take_will(&mut self, slot: Slot) -> Option<(Client, Arc<Message>)> {
-        let inbox = self.inboxes.occupant_mut(slot)?;
+        let inbox = &mut self.inboxes[slot];
         let Presence::Detached { will, .. } = &mut inbox.presence else { return None };
         Some((inbox.client.clone(), will.take()?.1))
     }
@@ -222,7 +225,7 @@ impl Inbox {
             return;
         }
         let (client, stored) = (self.client.clone(), internal(self.next_internal(), self.activity.farewell.is_begun));
-        let Presence::Detached { will, .. } = &mut self.presence else { return };
+        let Presence::Detached { will, .. } = &mut self.presence else { unreachable!("it owes a farewell") };
         if !stored.is_durable {
             return effects.extend(
                 will.take().map(|(_, will)| InboxEffect::Publish(InternalPublish::Will { client, will, stored: None })),
