@@ -62,7 +62,7 @@ const NEVER: u64 = u64::MAX;
 /// Maximum size of a message frame, excluding strings, properties and payload.
 const FORWARD_FIXED_BYTES: usize = 84;
 
-/// Why a node did not take a message over.
+/// Why a node did not accept a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ForwardError {
     /// A port returned this error.
@@ -135,7 +135,7 @@ pub(super) enum Frame<'a> {
     ForRanges { forward: Forward<'a>, ranges: &'a [[u8; 2]] },
     /// The payload of a message that otherwise equals [`Last::forward`].
     DeliverMore(&'a [u8]),
-    /// These publishes of the receiver have been taken over.
+    /// The sender has accepted these publishes of the receiver.
     Taken(&'a [[u8; 8]]),
     /// These ranges (two bytes each) have recorded the origin of the publish, and so have connections if `live` is set.
     /// Precedes the reply.
@@ -160,7 +160,7 @@ pub(super) enum Frame<'a> {
     Progress { publish: u64 },
     /// Precedes the reply: the sender has lost this range, which may not have the message.
     Missed { publish: u64, range: RangeIdx },
-    /// The publish was not taken over.
+    /// The publish was not accepted.
     Refused { publish: u64, refusal: ForwardError },
 }
 

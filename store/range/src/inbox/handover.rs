@@ -16,10 +16,10 @@ use bifro_core::time::Instant;
 use core::num::NonZeroU16;
 
 impl Inbox {
-    /// Takes over the messages of a closing connection. Unstored ones are queued if the tenant's quota allows it.
+    /// Keeps the messages of a closing connection. Unstored ones are queued if the tenant's quota allows it.
     /// `waiting` are retained messages, and `unseen` is the first message that has not reached the connection.
     /// Returns the topics of the retained messages that are due, but were not queued.
-    pub(super) fn take_over(
+    pub(super) fn keep_messages(
         &mut self,
         now: Instant,
         left: Vec<(NonZeroU16, bool, Left)>,

@@ -1,4 +1,4 @@
-//! Persistent sessions of one partition: subscriptions, queue, QoS 2 state, will and expiry.
+//! Persistent sessions of one range: subscriptions, queue, QoS 2 state, will and expiry.
 //!
 //! ```text
 //!              attach                    detach (expiry > 0)

@@ -1,4 +1,4 @@
-//! All persistent sessions of one partition.
+//! All persistent sessions of one range.
 
 use super::accounts::Accounts;
 use super::delayed::Schedules;
@@ -77,7 +77,7 @@ pub struct Totals {
     pub abandoned: u64,
 }
 
-/// The persistent sessions of one partition.
+/// The persistent sessions of one range.
 #[derive(Debug, Default)]
 pub struct InboxTable {
     range: RangeIdx,
@@ -327,7 +327,7 @@ impl InboxTable {
                     inbox.activity.to_mut().received_qos2 = state.received_qos2;
                 }
                 let dropped =
-                    inbox.take_over(now, state.in_flight, state.waiting, state.in_hand.next, &mut self.accounts);
+                    inbox.keep_messages(now, state.in_flight, state.waiting, state.in_hand.next, &mut self.accounts);
                 inbox.keep_lookups(state.lookups, &dropped, &mut self.accounts);
                 inbox.rewind();
                 let expires_at =

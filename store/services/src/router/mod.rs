@@ -324,8 +324,8 @@ impl RangeServices {
         self.run_local(now);
     }
 
-    /// Whether [`Self::hand_over`] is finished, or impossible. If the node stops earlier, the others take over only
-    /// after they notice its silence.
+    /// Whether [`Self::hand_over`] is finished, or impossible. If the node stops earlier, the others lead its ranges
+    /// only after they notice its silence.
     pub fn is_handed_over(&self) -> bool {
         self.leaderships.as_ref().is_none_or(|leaderships| !leaderships.is_transferring())
     }
