@@ -11,8 +11,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use bifro_api_types::{Access, Problem};
-use bifro_control::api_keys::Permissions;
 use bifro_control::cells::Phase;
+use bifro_control::keys::Permissions;
 use std::sync::Arc;
 
 /// The metrics for `admin.monitoring_bind`.

@@ -4,7 +4,7 @@ use super::*;
 use bifro_broker::TenantRegistry;
 use bifro_config::{Loaded, Source};
 use bifro_control::cells::{CertificateCell, ClusterCell, Phase, ShardsCell, TenantSource};
-use bifro_control::tenants::Policies;
+use bifro_control::policies::Policies;
 use bifro_core::config::LogConfig;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::settings::{Quota, QuotaLimits, Resource};

@@ -5,7 +5,7 @@ use super::dashboard::cookie;
 use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_control::api_keys::ApiKeys;
+use bifro_control::keys::ApiKeys;
 use bifro_events::clock;
 
 /// The key in `Authorization`. With Basic it is the password, or the user name if there is no password.

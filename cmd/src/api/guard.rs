@@ -15,10 +15,10 @@ use bifro_access::lock;
 use bifro_access::turns::Turn;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{Access, PREFIX, Problem};
-use bifro_control::api_keys::{Permissions, without_key};
+use bifro_control::keys::{Permissions, without_key};
 use bifro_control::local::Local;
 use bifro_control::queues::Arrival;
-use bifro_control::replication;
+use bifro_control::records::replication;
 use bifro_core::timing::api::REQUEST_DEADLINE;
 use futures_util::future::OptionFuture;
 use std::sync::Arc;
@@ -39,9 +39,9 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
     metrics.requests.add(1);
     let connection = request.extensions().get::<Arc<Connection>>().cloned().expect("the server adds it");
     if may_change_queue(&request) {
-        request.extensions_mut().insert(Arrival::now(&api.control));
+        request.extensions_mut().insert(Arrival::now(&api.control.queues));
     }
-    replication::until_current(&api.control).await;
+    replication::until_current(&api.control.store).await;
     let who = match authenticate(&api, &connection, &request) {
         Ok(who) => who,
         Err(refusal) => return problem::response(refusal),
@@ -66,7 +66,7 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
 
 fn authenticate(api: &Api, connection: &Connection, request: &Request) -> Result<Principal, Problem> {
     let (control, is_local) = (&api.control, is_local(connection, request.headers()));
-    if control.directory.damage().is_some() {
+    if control.store.directory.damage().is_some() {
         // No key can be checked, but the repair may need the removal of lost nodes.
         return (is_local && is_about_cluster(request)).then(without_key).ok_or(Problem::unavailable(KEYS_DAMAGED));
     }
@@ -143,7 +143,7 @@ fn check_ready(api: &Api, request: &Request) -> Result<(), Problem> {
         return Err(Problem::unavailable(STARTING));
     }
     let makes_key = request.method() == Method::POST && resource(request) == Some("keys");
-    if makes_key && !api.control.freshness.has_compared() {
+    if makes_key && !api.control.store.freshness.has_compared() {
         return Err(Problem::unavailable(
             "this node has reached no other node since its start, so its keys may be out of date: start another \
              node, or remove the lost nodes on this node's machine",

@@ -33,6 +33,10 @@ pub(crate) struct Api {
 
 impl Api {
     pub(crate) fn new(control: Arc<Control>) -> Arc<Self> {
-        Arc::new(Self { audit: audit::Audit::new(control.data_dir.as_deref()), turns: Default::default(), control })
+        Arc::new(Self {
+            audit: audit::Audit::new(control.local.data_dir.as_deref()),
+            turns: Default::default(),
+            control,
+        })
     }
 }

@@ -15,9 +15,9 @@ use bifro_access::directory::Record;
 use bifro_access::directory::keys::StoredKey;
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
-use bifro_control::api_keys::{hash, new_key};
-use bifro_control::identity_provider::{Oidc, SIGN_INS_MAX};
-use bifro_control::replication;
+use bifro_control::keys::identity_provider::{Oidc, SIGN_INS_MAX};
+use bifro_control::keys::{hash, new_key};
+use bifro_control::records::replication;
 use bifro_core::time::Instant;
 use bifro_events::clock;
 use serde::Deserialize;
@@ -44,8 +44,12 @@ fn respond(api: &Api, outcome: Result<Value, Problem>) -> Response {
 }
 
 fn take_turn(api: &Api) -> Result<(&Oidc, SemaphorePermit<'_>), Problem> {
-    let oidc =
-        api.control.oidc.as_ref().ok_or_else(|| Problem::not_found("this node has no [admin.oidc]: use an API key"))?;
+    let oidc = api
+        .control
+        .api_keys
+        .oidc
+        .as_ref()
+        .ok_or_else(|| Problem::not_found("this node has no [admin.oidc]: use an API key"))?;
     if api.control.state().readiness.is_starting() {
         return Err(Problem::unavailable("the node is starting: try again"));
     }
@@ -103,6 +107,6 @@ async fn finish(api: &Arc<Api>, connection: &Connection, body: &[u8]) -> Result<
     api.audit.record(&who, connection.peer, request, StatusCode::OK, None).await;
     let stored = StoredKey { created_by: name.clone(), name, role, tenant, hash: hash(&key), created_at: now };
     let record = Record::new(StoredKey::record(&id), &stored, Some(now.after(oidc.lifetime()))).by(who.tenant);
-    replication::write(&api.control, vec![record]).await?;
+    replication::write(&api.control.store, vec![record]).await?;
     Ok(json!({ "key": key }))
 }

@@ -14,7 +14,6 @@ use bifro_config::{Loaded, PLACE_BYTES_MAX};
 use bifro_control::Control;
 use bifro_control::cells::warn;
 use bifro_control::cells::{ClusterCell, ShardBeat, ShardsCell, now_s};
-use bifro_control::files::set_records_aside;
 use bifro_core::config::{ClusterConfig, NodeConfig, StoreConfig};
 use bifro_core::ids::{ClusterId, NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -259,7 +258,7 @@ impl Member {
 /// Restarts without the records of a node that has run alone, if it has any.
 fn leave_own_records(control: &Control) -> Result<(), StartError> {
     let refuse = |error| StartError::DataDir(format!("the records of this node cannot be set aside: {error}"));
-    if let Some(aside) = set_records_aside(control).map_err(refuse)? {
+    if let Some(aside) = control.set_records_aside().map_err(refuse)? {
         tracing::warn!(
             "this node joins a cluster, and takes the cluster's keys, users, rules, bans, settings and connectors. \
              Its own are kept in {}. It restarts now",

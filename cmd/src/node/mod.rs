@@ -34,7 +34,7 @@ use bifro_config::{Loaded, memory};
 use bifro_control::cells::{
     AdminState, CertificateCell, ClusterCell, Phase, Readiness, Registered, ShardBeat, ShardsCell,
 };
-use bifro_control::tenants::Policies;
+use bifro_control::policies::Policies;
 use bifro_control::{Control, Process};
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -186,7 +186,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         return Err(error);
     }
     let process = cluster::Process { storage: &storage, metrics, beats, shards: &senders, ranges: &state.shards };
-    let calls = control.clone().call_handler(admin.runtime().clone());
+    let calls = control.call_handler(admin.runtime().clone());
     let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
     let process = Process { node, nonce, listeners: listeners.clone(), auth, descriptors };
     let opened = open(&loaded, &admin, &control, process, &storage, &senders);

@@ -14,7 +14,7 @@ use bifro_broker::{BrokerSettings, Command, Reload, RevokedUsers, TenantRegistry
 use bifro_config::Loaded;
 use bifro_control::Control;
 use bifro_control::cells::{AdminState, load_tls};
-use bifro_control::tenants::Policies;
+use bifro_control::policies::Policies;
 use bifro_core::config::NodeConfig;
 use bifro_events::logging::Logging;
 use bifro_transport::links::Certificates;

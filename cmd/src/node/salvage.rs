@@ -5,7 +5,7 @@ use super::storage::{directory, repair_of, store_config};
 use bifro_broker::TenantRegistry;
 use bifro_config::Loaded;
 use bifro_control::files;
-use bifro_control::tenants::Policies;
+use bifro_control::policies::Policies;
 use bifro_core::ids::{RangeId, ShardId};
 use bifro_core::tenant::TenantName;
 use bifro_genesis::ClusterGenesis;

@@ -1,16 +1,16 @@
 //! The part of backups that has connections. They do not return with a restore, so it publishes their presence events
 //! and their wills. Otherwise their devices would count as online for ever.
 
-use super::clients::find_client;
-use super::entries::{client_of, owner_of};
-use super::sessions::scan_range;
-use super::{Answer, blobs};
-use crate::Control;
-use crate::calls::Call;
+use crate::Answer;
+use crate::calls::entries::{client_of, owner_of};
+use crate::calls::walk::{self, PAGE_BYTES, PAGE_TIME, Part};
+use crate::calls::{Call, Peers};
+use crate::clients::connections::find_client;
+use crate::clients::locate::Located;
+use crate::clients::sessions::scan_range;
 use crate::local::Local;
-use crate::locate::Located;
-use crate::tasks::join_all;
-use crate::walk::{self, PAGE_BYTES, PAGE_TIME, Part};
+use crate::local::tasks::join_all;
+use crate::messages::blobs;
 use bifro_api_types::backup::{BackupEntry, SavedConnection};
 use bifro_api_types::messages::ShownMessage;
 use bifro_broker::{AdminCommand, QueueHooks};
@@ -34,10 +34,10 @@ const AT_ONCE: usize = 256;
 /// What a connection counts towards the size of a page, besides its text.
 const OVERHEAD_BYTES: usize = 400;
 
-calls! { ExportConnections = "export_connections" }
+calls! { Local: ExportConnections = "export_connections" }
 
 /// A range, and a position among its sessions.
-pub(super) type ConnectionOffset = (Part, u32);
+pub(crate) type ConnectionOffset = (Part, u32);
 
 /// The sessions of one tenant or of all, including clean ones whose range keeps their will.
 #[derive(Debug)]
@@ -72,18 +72,18 @@ impl Call for ExportConnections {
     const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     type Answer = (Vec<BackupEntry>, Option<u32>);
 
-    async fn run(self, control: &Arc<Control>) -> Answer<Self::Answer> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Self::Answer> {
         let Self((part, at), tenant) = self;
         let (began, selection) = (Instant::now(), Arc::new(OfTenant(tenant)));
         let (mut entries, mut bytes, mut next) = (Vec::new(), 0, Some(at));
         while let Some(from) = next.filter(|_| began.elapsed() < PAGE_TIME) {
             let scan = Scan { selection: selection.clone(), from, limit: AT_ONCE, lists_subscriptions: false };
-            let slice = scan_range(&control.local, part, scan).await?;
+            let slice = scan_range(local, part, scan).await?;
             for session in slice.items.into_iter().filter(|it| it.will.is_some() || it.reported.is_some()) {
                 if bytes >= PAGE_BYTES {
                     return Ok((entries, Some(session.slot.index)));
                 }
-                let saved = saved(&control.local, session).await?;
+                let saved = saved(local, session).await?;
                 bytes += saved.client.text_bytes() + saved.will.as_ref().map_or(0, ShownMessage::text_bytes);
                 bytes += OVERHEAD_BYTES;
                 entries.push(BackupEntry::Connection(Box::new(saved)));
@@ -95,18 +95,18 @@ impl Call for ExportConnections {
 }
 
 /// A page of connections, and where the backup goes on.
-pub(super) async fn export_connections(
-    control: &Arc<Control>,
+pub(crate) async fn export_connections(
+    peers: &Peers,
     (from, at): ConnectionOffset,
     only: Option<&str>,
 ) -> Answer<(Vec<BackupEntry>, Option<ConnectionOffset>)> {
     // A range without persistent sessions may have wills.
-    let layout = walk::read_layout_from(control, 0).await;
+    let layout = walk::read_layout_from(peers, 0).await;
     let ranges = Vec::from_iter(layout.parts.range(from..).filter(|(part, _)| matches!(part, Part::Range { .. })));
     let (began, mut ranges) = (Instant::now(), ranges.into_iter().peekable());
     while let Some((&part, leader)) = ranges.next() {
         let call = ExportConnections((part, if part == from { at } else { 0 }), only.map(str::to_owned));
-        let (entries, rest) = control.call(leader.as_ref().ok_or_else(walk::no_leader)?, call).await?;
+        let (entries, rest) = peers.call(leader.as_ref().ok_or_else(walk::no_leader)?, call).await?;
         if !entries.is_empty() || rest.is_some() || began.elapsed() >= PAGE_TIME {
             let next_range = ranges.peek().map(|&(&part, _)| (part, 0));
             return Ok((entries, rest.map(|at| (part, at)).or(next_range)));
@@ -115,18 +115,18 @@ pub(super) async fn export_connections(
     Ok((Vec::new(), None))
 }
 
-pub(super) async fn end_connections(control: &Arc<Control>, all: &[SavedConnection]) -> Answer<()> {
+pub(crate) async fn end_connections(peers: &Peers, all: &[SavedConnection]) -> Answer<()> {
     for some in all.chunks(AT_ONCE) {
-        let endings = Vec::from_iter(some.iter().map(|saved| end_connection(control, saved)));
+        let endings = Vec::from_iter(some.iter().map(|saved| end_connection(peers, saved)));
         join_all(endings).await.into_iter().collect::<Answer<()>>()?;
     }
     Ok(())
 }
 
-async fn end_connection(control: &Arc<Control>, saved: &SavedConnection) -> Answer<()> {
-    let (local, client, name) = (&control.local, client_of(&saved.client)?, saved.client.name());
+async fn end_connection(peers: &Peers, saved: &SavedConnection) -> Answer<()> {
+    let (local, client, name) = (&peers.local, client_of(&saved.client)?, saved.client.name());
     // The end of its old connection must not follow the messages of its new one.
-    if find_client(control, &name, &Located::find(control, &name).await).await?.0.is_some() {
+    if find_client(peers, &name, &Located::find(peers, &name).await).await?.0.is_some() {
         return Ok(());
     }
     if let Some((nonce, shard, index, generation)) = saved.id {

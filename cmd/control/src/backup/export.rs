@@ -3,29 +3,30 @@
 //! Messages move while a backup runs: a will or a delayed message is published, and a local connector passes a message
 //! on. So each source is read before its receivers. Such a message may be in the backup twice, but is never missing.
 //! A restore needs the receivers first, so it takes the sources [late](BackupEntry::is_late). Messages that move
-//! between sessions need further [rounds](super::backup_rounds).
+//! between sessions need further [rounds](super::rounds).
 //!
 //! A page is complete or fails, and can be asked for again.
 
-use super::backup_rounds::{Next, Round};
-use super::connection_backup::{ConnectionOffset, export_connections};
-use super::delayed_backup::{DelayedOffset, export_delayed};
-use super::delayed_walk::survey;
-use super::entries::{identity_of, owner_of, subscribed_of};
-use super::queue_backup::{LogOffset, export_declarations, export_entries};
-use super::retained::{retain_nodes, scan_retained};
-use super::sessions::{operate, scan_range, show_queued};
-use super::tenants::existing;
-use super::{Answer, blobs};
-use crate::api_keys::Permissions;
-use crate::calls::Call;
+use super::connections::{ConnectionOffset, export_connections};
+use super::delayed::{DelayedOffset, export_delayed};
+use super::queues::{LogOffset, export_declarations, export_entries};
+use super::rounds::{Next, Round};
+use crate::Answer;
+use crate::calls::entries::{identity_of, owner_of, subscribed_of};
+use crate::calls::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
+use crate::calls::{Call, Peers};
+use crate::clients::selector::{self, session_key};
+use crate::clients::sessions::{operate, scan_range, show_queued};
+use crate::keys::Permissions;
 use crate::local::Local;
-use crate::queues::QueueKey;
-use crate::selector::{self, session_key};
-use crate::tasks::join_all;
-use crate::usage::{self, SaveUsage};
-use crate::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
-use crate::{Control, replication};
+use crate::local::tasks::join_all;
+use crate::messages::blobs;
+use crate::messages::delayed::walk::survey;
+use crate::messages::retained::{retain_nodes, scan_retained};
+use crate::queues::{QueueKey, Queues};
+use crate::records::{RecordStore, replication};
+use crate::tenants::operations::existing;
+use crate::tenants::usage::{self, SaveUsage};
 use bifro_access::accounts::{Key, Snapshot};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
@@ -60,23 +61,24 @@ const OVERHEAD_BYTES: usize = 200;
 /// A page of the sessions that begins here is empty.
 const AFTER_ALL_RANGES: Part = Part::Range { range: u16::MAX, node: Some(u64::MAX) };
 
-calls! { ExportSessions = "export_sessions", ExportRetained = "export_retained" }
+calls! { Local: ExportSessions = "export_sessions", ExportRetained = "export_retained" }
 
-pub async fn read_backup(control: Arc<Control>, who: Principal, query: BackupQuery) -> Answer<BackupPage> {
-    let (only, cursor) = (who.checked_scope(query.tenant)?, control.cursors.read("backup", query.cursor.as_deref())?);
+pub async fn read_backup(queues: Arc<Queues>, who: Principal, query: BackupQuery) -> Answer<BackupPage> {
+    let (only, cursor) =
+        (who.checked_scope(query.tenant)?, queues.local.cursors.read("backup", query.cursor.as_deref())?);
     if let (Some(tenant), None) = (only.clone(), &cursor) {
-        existing(&control, &who, TenantName { tenant }).await?;
+        existing(&queues.store, &who, TenantName { tenant }).await?;
     }
     let (sources_first, position, mut round) = match cursor {
         Some(Cursor::SourcesFirst { position, round }) => (true, position, round),
         Some(Cursor::Of0_5(position)) => (false, position, Round::default()),
         None => {
-            (control.peers.level() >= FeatureLevel::V0_6_FINISHED, Position::Tenants(String::new()), Round::default())
+            (queues.peers.level() >= FeatureLevel::V0_6_FINISHED, Position::Tenants(String::new()), Round::default())
         }
     };
     let (only, stage, was_of_sessions) = (only.as_deref(), discriminant(&position), position.is_of_sessions());
     let how = (query.blobs == Some(true), sources_first, round.is_repeat());
-    let (mut entries, rest) = export(&control, position, only, how).await?;
+    let (mut entries, rest) = export(&queues, position, only, how).await?;
     entries.retain(|entry| entry.tenant().zip(only).is_none_or(|(tenant, only)| tenant == only));
     let has_blobs = entries.iter().flat_map(BackupEntry::messages).any(|queued| queued.blob.is_some());
     let format = match (has_blobs, sources_first) {
@@ -89,25 +91,25 @@ pub async fn read_backup(control: Arc<Control>, who: Principal, query: BackupQue
     if sources_first && was_of_sessions != next.as_ref().is_some_and(Position::is_of_sessions) {
         let sessions_from = |part| Some(Position::Sessions(part, SessionOffset::default()));
         if was_of_sessions {
-            match round.end(&control, only).await? {
+            match round.end(&queues.peers, only).await? {
                 Next::Wait(same) => (round, next) = (same, sessions_from(AFTER_ALL_RANGES)),
                 Next::Repeat(repeat) => (round, next) = (repeat, sessions_from(Part::Range { range: 0, node: None })),
                 Next::GoOn(gap) => lacks = gap,
             }
         } else {
-            round = Round::first(&control, only).await?;
+            round = Round::first(&queues.peers, only).await?;
         }
     }
     let next = next
         .map(|position| if sources_first { Cursor::SourcesFirst { position, round } } else { Cursor::Of0_5(position) });
-    let next_cursor = next.map(|next| control.cursors.write("backup", &next));
-    Ok(BackupPage { cluster: cluster_name(&control).await?, format, entries, lacks, next_cursor })
+    let next_cursor = next.map(|next| queues.local.cursors.write("backup", &next));
+    Ok(BackupPage { cluster: cluster_name(&queues.store).await?, format, entries, lacks, next_cursor })
 }
 
 /// The seed is drawn when a cluster, or a single node, begins with empty disks. A copy has the same seed.
-async fn cluster_name(control: &Control) -> Answer<String> {
-    let seed = survey(&control.local, "").await?[0].placement.seed;
-    let copy = control.directory.copy_mark().map_or(0, |mark| mark.0);
+async fn cluster_name(store: &RecordStore) -> Answer<String> {
+    let seed = survey(&store.local, "").await?[0].placement.seed;
+    let copy = store.directory.copy_mark().map_or(0, |mark| mark.0);
     Ok(format!("{:016x}", keyed_hash(seed, &[b"backup", &copy.to_le_bytes()])))
 }
 
@@ -132,18 +134,18 @@ fn stages(sources_first: bool, only: Option<&str>) -> impl Iterator<Item = Posit
 }
 
 /// The time of the last good backup.
-pub(crate) fn last_backup(control: &Control) -> Option<Timestamp> {
-    control.directory.get(LAST_BACKUP)
+pub(crate) fn last_backup(store: &RecordStore) -> Option<Timestamp> {
+    store.directory.get(LAST_BACKUP)
 }
 
 /// Only whoever stores a backup knows that it is good, so that side records it.
-pub async fn record_backup(control: Arc<Control>, _: Principal, backup: VerifiedBackup) -> Answer<Changed> {
+pub async fn record_backup(store: Arc<RecordStore>, _: Principal, backup: VerifiedBackup) -> Answer<Changed> {
     // A time in the future would silence the alert.
     let began_at = backup.began_at.min(clock::now());
-    if last_backup(&control) >= Some(began_at) {
+    if last_backup(&store) >= Some(began_at) {
         return Ok(Changed::of(0, Vec::new()));
     }
-    Ok(Changed::of(1, replication::write(&control, vec![Record::new(LAST_BACKUP.to_owned(), &began_at, None)]).await?))
+    Ok(Changed::of(1, replication::write(&store, vec![Record::new(LAST_BACKUP.to_owned(), &began_at, None)]).await?))
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -190,7 +192,6 @@ struct SessionOffset {
     /// Only the sessions of this tenant.
     tenant: Option<String>,
     /// As [`BackupQuery::blobs`](bifro_api_types::backup::BackupQuery::blobs).
-    #[serde(default)]
     names_blobs: bool,
     /// Only the members of shared groups.
     #[serde(default)]
@@ -240,12 +241,12 @@ impl Call for ExportSessions {
     const TIMEOUT: Duration = Duration::from_secs(10);
     type Answer = (Vec<BackupEntry>, Option<SessionOffset>);
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Self::Answer> {
         let (Self(part, SessionOffset { at, queue: mut begun, tenant, names_blobs, members_only }), mut entries) =
             (self, Entries::new());
         let (selector, mut from) = (Selector { tenant, ..Selector::default() }, Some(at));
         while let Some(at) = from {
-            let slice = scan_range(&control.local, part, selector::scan(&selector, at, READ_AT_ONCE, true)).await?;
+            let slice = scan_range(local, part, selector::scan(&selector, at, READ_AT_ONCE, true)).await?;
             let first = slice.items.first().map(|session| session.slot);
             if let Some(gone) = begun.take_if(|begun| first != Some(Slot { index: at, generation: begun.generation })) {
                 entries.push(BackupEntry::Ended { session: gone.session }, 0);
@@ -258,9 +259,7 @@ impl Call for ExportSessions {
                 if members_only && begun.is_none() && !session.subscriptions.iter().any(|(full, _)| is_shared(full)) {
                     continue;
                 }
-                if let Some(rest) =
-                    export_session(&control.local, session, begun.take(), names_blobs, &mut entries).await?
-                {
+                if let Some(rest) = export_session(local, session, begun.take(), names_blobs, &mut entries).await? {
                     return Ok((
                         entries.all,
                         Some(SessionOffset { at, queue: Some(rest), ..SessionOffset::default() }),
@@ -299,7 +298,7 @@ async fn export_session(
     begun: Option<QueueOffset>,
     names_blobs: bool,
     entries: &mut Entries,
-) -> Result<Option<QueueOffset>, Problem> {
+) -> Answer<Option<QueueOffset>> {
     let client = owner_of(&session.client);
     let (name, name_bytes) = (client.name(), client.text_bytes());
     let key = session_key(local, &name);
@@ -347,14 +346,11 @@ async fn export_session(
 }
 
 /// A node that has just come back may lack messages, and does not know. So a majority is asked.
-async fn export_retained(
-    control: &Arc<Control>,
-    from: ExportRetained,
-) -> Result<(Vec<BackupEntry>, Option<ExportRetained>), Problem> {
-    let retain_nodes = retain_nodes(&control.peers)?;
+async fn export_retained(peers: &Peers, from: ExportRetained) -> Answer<(Vec<BackupEntry>, Option<ExportRetained>)> {
+    let retain_nodes = retain_nodes(peers)?;
     let asked: Vec<_> = retain_nodes[..=retain_nodes.len() / 2]
         .iter()
-        .map(|retain_node| control.call(retain_node, from.clone()))
+        .map(|retain_node| peers.call(retain_node, from.clone()))
         .collect();
     let pages = join_all(asked).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let next = pages.iter().filter_map(|(_, next)| next.clone()).min();
@@ -366,13 +362,13 @@ async fn export_retained(
 }
 
 async fn export_sessions(
-    control: &Arc<Control>,
+    peers: &Peers,
     from: Part,
     offset: SessionOffset,
     only: Option<&str>,
     (names_blobs, members_only): (bool, bool),
 ) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
-    let layout = walk::read_layout(control).await;
+    let layout = walk::read_layout(peers).await;
     // Without replicas, a silent node has sessions that no other has.
     if let Some(silent) = layout.unanswered.first().filter(|_| layout.hosts.is_empty()) {
         return Err(Problem::unavailable(&silent.reason));
@@ -391,7 +387,7 @@ async fn export_sessions(
     let offset = if part == from { offset } else { SessionOffset::default() };
     let export =
         ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), names_blobs, members_only, ..offset });
-    let (entries, rest) = control.call(member.as_ref().ok_or_else(walk::no_leader)?, export).await?;
+    let (entries, rest) = peers.call(member.as_ref().ok_or_else(walk::no_leader)?, export).await?;
     let next =
         rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
     Ok((entries, next.map(|(part, offset)| Position::Sessions(part, offset))))
@@ -427,12 +423,12 @@ fn below(prefix: &str, tenant: Option<&str>) -> String {
 }
 
 /// A page of users, rules and usage, and the key of the next.
-async fn export_accounts(control: &Arc<Control>, from: &str, only: Option<&str>) -> (Vec<BackupEntry>, Option<String>) {
+async fn export_accounts(store: &RecordStore, from: &str, only: Option<&str>) -> (Vec<BackupEntry>, Option<String>) {
     if from.is_empty() {
-        control.call_all(SaveUsage(only.map(str::to_owned))).await;
+        store.peers.call_all(SaveUsage(only.map(str::to_owned))).await;
     }
-    control.local.shards.pace().await;
-    let (snapshot, mut entries) = (control.accounts.snapshot(), Entries::new());
+    store.local.shards.pace().await;
+    let (snapshot, mut entries) = (store.accounts.snapshot(), Entries::new());
     let prefixes = only.map_or_else(|| vec![String::new()], |tenant| Snapshot::prefixes_of(tenant, clock::now()));
     for stored in prefixes.iter().flat_map(|prefix| snapshot.below(prefix, from)) {
         if entries.is_full() {
@@ -470,14 +466,14 @@ impl Call for ExportRetained {
     /// Each entry comes with its place and its version.
     type Answer = (Vec<(Self, (u64, u64), BackupEntry)>, Option<Self>);
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        let (mut tenants, mut entries) = (control.local.registry.all(), Entries::new());
+    async fn run(self, local: &Arc<Local>) -> Answer<Self::Answer> {
+        let (mut tenants, mut entries) = (local.registry.all(), Entries::new());
         tenants.retain(|tenant| *tenant.name >= *self.tenant && tenant.quota.used(Resource::TotalRetainTopics) > 0);
         bifro_core::sort::by(&mut tenants, |one, other| one.name.cmp(&other.name));
         for tenant in tenants.iter().map(|tenant| &*tenant.name) {
             let mut from = Some(if tenant == self.tenant { self.topic.clone() } else { "".into() });
             while let Some(topic) = from {
-                let slice = scan_retained(&control.local, tenant, None, topic, READ_AT_ONCE).await?;
+                let slice = scan_retained(local, tenant, None, topic, READ_AT_ONCE).await?;
                 for (retained, version) in slice.items {
                     let view = retained.message.view();
                     let at = Self { tenant: tenant.to_owned(), topic: view.topic.into() };
@@ -485,7 +481,7 @@ impl Call for ExportRetained {
                         return Ok((entries.all, Some(at)));
                     }
                     let (publisher, message) =
-                        (identity_of(&retained.publisher), saved(blobs::show(&control.local, view, usize::MAX).await?));
+                        (identity_of(&retained.publisher), saved(blobs::show(local, view, usize::MAX).await?));
                     if message.truncated {
                         continue;
                     }
@@ -501,63 +497,63 @@ impl Call for ExportRetained {
 
 /// A page, and where its part of the backup goes on. With `only`, it may still have messages of other tenants.
 async fn export(
-    control: &Arc<Control>,
+    queues: &Queues,
     position: Position,
     only: Option<&str>,
     (names_blobs, sources_first, members_only): (bool, bool, bool),
 ) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
-    let catalog = control.queues.catalog();
+    let catalog = queues.catalog();
     let is_source = |key: &QueueKey| {
         let connector = catalog.get(key).and_then(|declared| declared.definition.connector());
         sources_first && connector.is_some_and(|connector| connector.kind == ConnectorKind::Local)
     };
     Ok(match position {
         Position::Tenants(from) => {
-            let (entries, rest) = export_settings(&control.directory, &from, only, |key| !is_quota(key));
+            let (entries, rest) = export_settings(&queues.store.directory, &from, only, |key| !is_quota(key));
             (entries, rest.map(Position::Tenants))
         }
         Position::Connections(from) => {
-            let (entries, rest) = export_connections(control, from, only).await?;
+            let (entries, rest) = export_connections(&queues.peers, from, only).await?;
             (entries, rest.map(Position::Connections))
         }
         Position::Sessions(part, offset) => {
-            export_sessions(control, part, offset, only, (names_blobs, members_only)).await?
+            export_sessions(&queues.peers, part, offset, only, (names_blobs, members_only)).await?
         }
         Position::Retained(export) => {
-            let (entries, rest) = export_retained(control, export).await?;
+            let (entries, rest) = export_retained(&queues.peers, export).await?;
             (entries, rest.filter(|rest| only.is_none_or(|only| only == rest.tenant)).map(Position::Retained))
         }
         Position::Queues(from) => {
-            let (entries, rest) = export_declarations(&control.queues, &from, only);
+            let (entries, rest) = export_declarations(queues, &from, only);
             (entries, rest.map(Position::Queues))
         }
         Position::LocalEntries(offset) => {
-            let (entries, rest) = export_entries(control, offset, only, &is_source).await?;
+            let (entries, rest) = export_entries(queues, offset, only, &is_source).await?;
             (entries, rest.map(|rest| Position::LocalEntries(Some(rest))))
         }
         Position::QueueEntries(offset) => {
-            let (entries, rest) = export_entries(control, offset, only, &|key| !is_source(key)).await?;
+            let (entries, rest) = export_entries(queues, offset, only, &|key| !is_source(key)).await?;
             (entries, rest.map(|rest| Position::QueueEntries(Some(rest))))
         }
         Position::Quotas(from) => {
-            let (entries, rest) = export_settings(&control.directory, &from, only, is_quota);
+            let (entries, rest) = export_settings(&queues.store.directory, &from, only, is_quota);
             (entries, rest.map(Position::Quotas))
         }
         Position::Accounts(from) => {
-            let (entries, rest) = export_accounts(control, &from, only).await;
+            let (entries, rest) = export_accounts(&queues.store, &from, only).await;
             (entries, rest.map(Position::Accounts))
         }
         Position::Bans(from) => {
-            let (entries, rest) = export_records(&control.directory, &below(bans::RECORDS, only), &from, |_| true);
+            let (entries, rest) = export_records(&queues.store.directory, &below(bans::RECORDS, only), &from, |_| true);
             (entries, rest.map(Position::Bans))
         }
         Position::Delayed(from) => {
-            let (entries, rest) = export_delayed(control, from, only).await?;
+            let (entries, rest) = export_delayed(&queues.peers, from, only).await?;
             (entries, rest.map(Position::Delayed))
         }
         // All on one page, because a restore that began without a key cannot go on once one exists.
         Position::Keys => {
-            (control.directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None)
+            (queues.store.directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None)
         }
     })
 }

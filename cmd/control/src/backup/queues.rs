@@ -5,9 +5,9 @@
 //! The backlog of a partition is read before its dead letters, because entries move that way. A replay moves them back.
 //! So if dead letters have left meanwhile, the new ends of both logs are read too.
 
-use super::{Answer, connectors};
-use crate::Control;
+use crate::Answer;
 use crate::queues::catalog::{BY_API, RECORDS, without_secrets};
+use crate::queues::operations::connectors;
 use crate::queues::status::{Status, survey_whole};
 use crate::queues::{self, PartitionKey, QueueKey, Queues, note_of, read};
 use bifro_access::directory::Record;
@@ -19,14 +19,13 @@ use bifro_core::queue::{Entries, LogKind, PartitionId, Position, QueueSelector};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Declarations on one page.
 const DECLARATIONS_PER_PAGE: usize = 200;
 
 /// Where a backup goes on in a log, and where that log ended when the backup reached it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct LogOffset {
+pub(crate) struct LogOffset {
     partition: PartitionKey,
     kind: LogKind,
     from: Position,
@@ -66,7 +65,7 @@ const fn letters_gone(status: &Status) -> u64 {
 }
 
 /// A page of what the API has declared, without secrets, and the queue at which the next page begins.
-pub(super) fn export_declarations(
+pub(crate) fn export_declarations(
     queues: &Queues,
     from: &QueueKey,
     only: Option<&str>,
@@ -74,7 +73,8 @@ pub(super) fn export_declarations(
     let catalog = queues.catalog();
     let keys =
         catalog.queues.range(from..).map(|(key, _)| key).filter(|key| only.is_none_or(|only| key.tenant == only));
-    let mut declared = keys.filter_map(|key| Some((key, queues.directory.get::<Definition>(&key.record(BY_API))?)));
+    let mut declared =
+        keys.filter_map(|key| Some((key, queues.store.directory.get::<Definition>(&key.record(BY_API))?)));
     let entry = |(key, definition): (&QueueKey, _)| BackupEntry::Record {
         key: key.record(BY_API),
         value: json!(without_secrets(&definition)),
@@ -86,12 +86,12 @@ pub(super) fn export_declarations(
 
 /// The next log to read after one that has been read, among the selected queues.
 async fn next_log(
-    control: &Arc<Control>,
+    queues: &Queues,
     after: Option<&LogOffset>,
     which: QueueSelector,
     is_chosen: Choice<'_>,
 ) -> Answer<Option<LogOffset>> {
-    let mut found = survey_whole(control, which).await?;
+    let mut found = survey_whole(queues, which).await?;
     found.retain(|key, _| is_chosen(key));
     let partitions = found.values().flatten();
     if let Some(rest) = after.and_then(|log| log.rest(partitions.clone().find(|it| it.key == log.partition)?)) {
@@ -103,17 +103,17 @@ async fn next_log(
 }
 
 /// A page of entries, and where the backup goes on. It begins with `None`.
-pub(super) async fn export_entries(
-    control: &Arc<Control>,
+pub(crate) async fn export_entries(
+    queues: &Queues,
     offset: Option<LogOffset>,
     only: Option<&str>,
     is_chosen: Choice<'_>,
 ) -> Answer<(Vec<BackupEntry>, Option<LogOffset>)> {
     if let Some(log) = offset.clone().filter(|log| log.from.messages < log.end.messages)
-        && let Some(batch) = read(control, &log.partition, log.kind, log.from).await?
+        && let Some(batch) = read(&queues.peers, &log.partition, log.kind, log.from).await?
     {
         let (mut from, PartitionKey { tenant, id }) = (batch.from, &log.partition);
-        let note = note_of(control, &log.partition, log.kind).await?;
+        let note = note_of(&queues.peers, &log.partition, log.kind).await?;
         let all = batch.iter().inspect(|(_, behind)| from = *behind);
         let open = all.filter(|(_, behind)| !note.is_settled(behind.messages - 1));
         let entries = Entries::from_iter(open.map(|(entry, _)| entry));
@@ -127,46 +127,45 @@ pub(super) async fn export_entries(
         [log.partition.queue().into(), QueueSelector { tenant: Some(log.partition.tenant.clone()), name: None }]
     });
     for which in Vec::from_iter(own.chain([QueueSelector { tenant: only.map(str::to_owned), name: None }])) {
-        if let Some(next) = next_log(control, offset.as_ref(), which, is_chosen).await? {
+        if let Some(next) = next_log(queues, offset.as_ref(), which, is_chosen).await? {
             return Ok((Vec::new(), Some(next)));
         }
     }
     Ok((Vec::new(), None))
 }
 
-pub(super) fn is_declaration(record: &str) -> bool {
+pub(crate) fn is_declaration(record: &str) -> bool {
     record.starts_with(RECORDS)
 }
 
 /// The record that restores a declaration. A connector that exists keeps its secrets.
-pub(super) async fn restored_declaration(control: &Arc<Control>, record: String, value: &Value) -> Answer<Record> {
+pub(crate) async fn restored_declaration(queues: &Queues, record: String, value: &Value) -> Answer<Record> {
     let mut definition =
         Definition::deserialize(value).map_err(|error| Problem::invalid("value", error.to_string()))?;
-    let key = QueueKey::of(&definition.shape().map_err(|error| super::queues::invalid(error).within("value"))?);
+    let key =
+        QueueKey::of(&definition.shape().map_err(|error| crate::queues::operations::invalid(error).within("value"))?);
     if key.record(BY_API) != record {
         return Err(Problem::invalid("key", "this is not the key of the queue in the value"));
     }
-    if let (Definition::Connector(config), Some(before)) =
-        (&mut definition, connectors::declared(&control.queues, &key))
-    {
+    if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(queues, &key)) {
         secrets::reveal(config, &before);
     }
     Ok(Record::new(record, &definition, None))
 }
 
-pub(super) async fn restore_entries(control: &Arc<Control>, queued: QueuedEntries) -> Answer<()> {
+pub(crate) async fn restore_entries(queues: &Queues, queued: QueuedEntries) -> Answer<()> {
     let QueuedEntries { tenant, partition, log, entries, .. } = queued;
     let id =
         PartitionId::parse(&partition).ok_or_else(|| Problem::invalid("partition", "there is no such partition"))?;
     bifro_core::tenant::check_name(&tenant).map_err(|problem| Problem::invalid("tenant", problem))?;
     let partition = PartitionKey { tenant, id };
-    queues::restore(control, &partition, log, &entries).await?;
-    queues::relayout::after_restore(control, &partition).await
+    queues::restore(queues, &partition, log, &entries).await?;
+    queues::relayout::after_restore(queues, &partition).await
 }
 
 /// The connectors that could send the messages of these entries: those of their tenants, those that they declare, and
 /// those that may be declared later for a restored backlog.
-pub(super) fn concerned_connectors(queues: &Queues, entries: &[BackupEntry]) -> Vec<QueueKey> {
+pub(crate) fn concerned_connectors(queues: &Queues, entries: &[BackupEntry]) -> Vec<QueueKey> {
     let (catalog, tenants) = (queues.catalog(), BTreeSet::from_iter(entries.iter().filter_map(BackupEntry::tenant)));
     let named = entries.iter().filter_map(|entry| match entry {
         BackupEntry::Queue(QueuedEntries { tenant, partition, .. }) => {

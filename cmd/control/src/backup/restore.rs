@@ -1,22 +1,24 @@
 //! Writes the pages of a backup into a running cluster. A page may be repeated until the next one is sent.
 
-use super::Answer;
-use super::blobs::RestoredBlobs;
-use super::connection_backup::end_connections;
-use super::connectors::{connectors_of, pause_for_restore};
-use super::delayed_backup::restore_delayed;
-use super::entries::{check_ids, client_of, subscription_of};
-use super::queue_backup::{concerned_connectors, is_declaration, restore_entries, restored_declaration};
-use super::retained::retain;
-use super::sessions::operate;
-use crate::api_keys::Permissions;
-use crate::calls::Call;
+use super::connections::end_connections;
+use super::delayed::restore_delayed;
+use super::queues::{concerned_connectors, is_declaration, restore_entries, restored_declaration};
+use super::waivers::{self, Waivers};
+use crate::Answer;
+use crate::calls::entries::{check_ids, client_of, subscription_of};
+use crate::calls::walk::{self, no_leader};
+use crate::calls::{Call, Peers};
+use crate::clients::selector::session_key;
+use crate::clients::sessions::operate;
+use crate::keys::Permissions;
 use crate::local::Local;
-use crate::queues::{self, QueueKey};
-use crate::selector::session_key;
-use crate::tasks::join_all;
-use crate::walk::{self, no_leader};
-use crate::{Control, replication, usage, waivers};
+use crate::local::tasks::join_all;
+use crate::messages::blobs::RestoredBlobs;
+use crate::messages::retained::retain;
+use crate::queues::operations::connectors::{connectors_of, pause_for_restore};
+use crate::queues::{self, QueueKey, Queues};
+use crate::records::{RecordStore, replication};
+use crate::tenants::usage;
 use bifro_access::accounts::{self, Key, Snapshot};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{PLANS, Record, SETTINGS, bans};
@@ -42,25 +44,31 @@ const IN_DIRECTORY: [&str; 4] = [SETTINGS, PLANS, bans::RECORDS, StoredKey::RECO
 /// Bytes of the key of an account at most.
 const KEY_BYTES_MAX: usize = 4_096;
 
-calls! { Import = "import_sessions" }
+calls! { RecordStore: Import = "import_sessions" }
 
-pub async fn begin_restore(control: Arc<Control>, who: Principal, scope: RestoreScope) -> Answer<Changed> {
-    let only = who.checked_scope(scope.tenant)?;
-    let connectors = connectors_of(&control.queues, |tenant| only.as_deref().is_none_or(|only| only == tenant));
-    let count = connectors.len();
-    Ok(Changed::of(count, pause_for_restore(&control, connectors).await?))
+/// What a restore needs.
+pub struct Restorer {
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) waivers: Arc<Waivers>,
 }
 
-pub async fn restore(control: Arc<Control>, _: Principal, page: RestoredPage) -> Answer<Changed> {
+pub async fn begin_restore(queues: Arc<Queues>, who: Principal, scope: RestoreScope) -> Answer<Changed> {
+    let only = who.checked_scope(scope.tenant)?;
+    let connectors = connectors_of(&queues, |tenant| only.as_deref().is_none_or(|only| only == tenant));
+    let count = connectors.len();
+    Ok(Changed::of(count, pause_for_restore(&queues.store, connectors).await?))
+}
+
+pub async fn restore(restorer: Arc<Restorer>, _: Principal, page: RestoredPage) -> Answer<Changed> {
     if !(FORMAT..=LATE_FORMAT).contains(&page.format) {
         return Err(Problem::invalid(
             "format",
             format!("this release reads formats up to {LATE_FORMAT}: restore into a newer one"),
         ));
     }
-    pause_for_restore(&control, concerned_connectors(&control.queues, &page.entries)).await?;
+    pause_for_restore(&restorer.queues.store, concerned_connectors(&restorer.queues, &page.entries)).await?;
     let tenants = page.entries.iter().filter_map(BackupEntry::tenant).map(str::to_owned).collect();
-    waivers::during(&control, tenants, restore_page(&control, page)).await
+    waivers::during(&restorer.waivers, tenants, restore_page(&restorer.queues, page)).await
 }
 
 /// The operation that restores an entry, if it is about a session.
@@ -68,7 +76,7 @@ async fn restoring(
     local: &Local,
     entry: &BackupEntry,
     blobs: &mut RestoredBlobs,
-) -> Result<Option<(ClientName, SessionOp)>, Problem> {
+) -> Answer<Option<(ClientName, SessionOp)>> {
     Ok(Some(match entry {
         BackupEntry::Session { client, expires_in_s } => {
             let expires_at =
@@ -109,14 +117,14 @@ async fn restoring(
 }
 
 /// Every node that has ranges gets all `count` entries, and answers with the indexes of those that it has applied.
-pub(super) async fn import(control: &Arc<Control>, count: usize, import: impl Call<Answer = Vec<usize>>) -> Answer<()> {
-    let layout = walk::read_layout(control).await;
+pub(crate) async fn import(peers: &Peers, count: usize, import: impl Call<Answer = Vec<usize>>) -> Answer<()> {
+    let layout = walk::read_layout(peers).await;
     if layout.parts.values().any(Option::is_none) {
         return Err(walk::no_leader());
     }
-    let hosts = if layout.hosts.is_empty() { vec![control.peers.me()] } else { layout.hosts };
+    let hosts = if layout.hosts.is_empty() { vec![peers.me()] } else { layout.hosts };
     let mut applied = BTreeSet::new();
-    for answer in join_all(hosts.iter().map(|host| control.call(host, import.clone())).collect::<Vec<_>>()).await {
+    for answer in join_all(hosts.iter().map(|host| peers.call(host, import.clone())).collect::<Vec<_>>()).await {
         applied.extend(answer?);
     }
     if applied.len() == count { Ok(()) } else { Err(no_leader()) }
@@ -130,17 +138,17 @@ impl Call for Import {
     const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     type Answer = Vec<usize>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Vec<usize>, Problem> {
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<Vec<usize>> {
         let (mut operations, mut blobs) = (Vec::new(), RestoredBlobs::default());
         for entry in &self.0 {
-            operations.extend(restoring(&control.local, entry, &mut blobs).await?);
+            operations.extend(restoring(&store.local, entry, &mut blobs).await?);
         }
         for tenant in operations.iter().map(|(name, _)| &name.tenant).collect::<BTreeSet<_>>() {
-            control.enforcer.introduce(tenant).await?;
+            store.enforcer.introduce(tenant).await?;
         }
         let mut outcomes = Vec::new();
         for chunk in operations.chunks(SENT_AT_ONCE) {
-            let sent = chunk.iter().map(|(name, op)| operate(&control.local, &session_key(&control.local, name), op));
+            let sent = chunk.iter().map(|(name, op)| operate(&store.local, &session_key(&store.local, name), op));
             outcomes.extend(join_all(Vec::from_iter(sent)).await);
         }
         let mut applied = Vec::new();
@@ -149,7 +157,7 @@ impl Call for Import {
             match outcome? {
                 SessionOutcome::Elsewhere => {}
                 SessionOutcome::Refused(error) => {
-                    let problem = control.local.refused(&name.tenant, error);
+                    let problem = store.local.refused(&name.tenant, error);
                     return Err(Problem { detail: about(&problem.detail), ..problem });
                 }
                 SessionOutcome::Connected => {
@@ -166,7 +174,7 @@ impl Call for Import {
 }
 
 /// The entry that restores a user, a list of rules or a figure.
-fn account_of(snapshot: &Snapshot, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
+fn account_of(snapshot: &Snapshot, key: &str, value: &Value) -> Answer<Option<accounts::AccountEntry>> {
     match Key::parse(key).filter(|_| key.len() <= KEY_BYTES_MAX) {
         None | Some(Key::Gone(_) | Key::Logout { .. }) => {
             Err(Problem::invalid("key", "this is not a setting, a user, a list of rules, a ban or a key"))
@@ -176,29 +184,29 @@ fn account_of(snapshot: &Snapshot, key: &str, value: &Value) -> Result<Option<ac
     }
 }
 
-async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Changed> {
+async fn restore_page(queues: &Queues, page: RestoredPage) -> Answer<Changed> {
     let (count, mut sessions, mut retained, mut records) = (page.entries.len(), Vec::new(), Vec::new(), Vec::new());
-    let (snapshot, mut accounts, mut delayed) = (control.accounts.snapshot(), Vec::new(), Vec::new());
+    let (snapshot, mut accounts, mut delayed) = (queues.store.accounts.snapshot(), Vec::new(), Vec::new());
     let mut connections = Vec::new();
     for (at, entry) in page.entries.into_iter().enumerate() {
         let within = |problem: Problem| problem.within(&format!("entries[{at}]"));
         match entry {
             BackupEntry::Retained { publisher, message } => retained.push((
                 client_of(&publisher).map_err(within)?,
-                message::rebuild(&control.local.clock, &message).map_err(within)?,
+                message::rebuild(&queues.local.clock, &message).map_err(within)?,
             )),
             BackupEntry::Delayed(saved) => delayed.push(*saved),
             BackupEntry::Connection(saved) => connections.push(*saved),
-            BackupEntry::Queue(queued) => restore_entries(control, queued).await.map_err(within)?,
+            BackupEntry::Queue(queued) => restore_entries(queues, queued).await.map_err(within)?,
             BackupEntry::Record { key, value, .. } if is_declaration(&key) => {
-                records.push(restored_declaration(control, key, &value).await.map_err(within)?);
+                records.push(restored_declaration(queues, key, &value).await.map_err(within)?);
             }
             BackupEntry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
                 accounts.extend(account_of(&snapshot, &key, &value).map_err(within)?);
             }
             BackupEntry::Record { key, value, forget_at } => {
                 let is_revoked_here =
-                    key.starts_with(StoredKey::RECORDS) && control.directory.deleted_at(&key).is_some();
+                    key.starts_with(StoredKey::RECORDS) && queues.store.directory.deleted_at(&key).is_some();
                 if !is_revoked_here {
                     records.push(Record::new(key, &value, forget_at));
                 }
@@ -207,26 +215,26 @@ async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Chan
         }
     }
     if !sessions.is_empty() {
-        import(control, sessions.len(), Import(sessions)).await?;
+        import(&queues.peers, sessions.len(), Import(sessions)).await?;
     }
     for chunk in retained.chunks(SENT_AT_ONCE) {
-        retain(&control.local, chunk.to_vec()).await?;
+        retain(&queues.local, chunk.to_vec()).await?;
     }
     if !accounts.is_empty() {
-        crate::accounts::write(control, accounts).await?;
+        crate::records::accounts::write(&queues.store, accounts).await?;
     }
     if !delayed.is_empty() {
-        restore_delayed(control, delayed).await?;
+        restore_delayed(&queues.peers, delayed).await?;
     }
-    end_connections(control, &connections).await?;
-    Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { restore_records(control, records).await? }))
+    end_connections(&queues.peers, &connections).await?;
+    Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { restore_records(queues, records).await? }))
 }
 
 /// Returns when the queues among the records get messages, because a later page may publish some.
-async fn restore_records(control: &Arc<Control>, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
+async fn restore_records(queues: &Queues, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
     let declared = Vec::from_iter(records.iter().filter_map(|record| Some(QueueKey::parse(&record.key)?.0)));
-    let unanswered = replication::write(control, records).await?;
-    let outcomes = join_all(Vec::from_iter(declared.iter().map(|key| queues::establish(control, key)))).await;
+    let unanswered = replication::write(&queues.store, records).await?;
+    let outcomes = join_all(Vec::from_iter(declared.iter().map(|key| queues::establish(queues, key)))).await;
     // A node without a disk has no queues, and takes the rest of the backup.
     outcomes.into_iter().filter_map(Result::err).find(Problem::is_temporary).map_or(Ok(unanswered), Err)
 }

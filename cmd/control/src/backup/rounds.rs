@@ -7,11 +7,10 @@
 //! One tenant must not keep the others from having a backup. So if its messages never rest, or stay between two
 //! members, the backup goes on, and says what it may lack.
 
-use super::Answer;
-use crate::Control;
-use crate::calls::Call;
-use crate::walk::no_leader;
-use bifro_api_types::Problem;
+use crate::Answer;
+use crate::calls::walk::no_leader;
+use crate::calls::{Call, Peers};
+use crate::local::Local;
 use bifro_broker::AdminCommand;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{TenantIdx, keyed_hash};
@@ -27,11 +26,11 @@ const REPEATS_MAX: u8 = 10;
 const WAITS_MAX: u8 = 30;
 const WAIT: Duration = Duration::from_secs(1);
 
-calls! { CountHandBacks = "count_hand_backs" }
+calls! { Local: CountHandBacks = "count_hand_backs" }
 
 /// One reading of the sessions.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Round {
+pub(crate) struct Round {
     repeats: u8,
     waits: u8,
     /// The [`fingerprint`] at its beginning.
@@ -40,7 +39,7 @@ pub(super) struct Round {
 
 /// What a backup does when it has read the sessions.
 #[derive(Debug)]
-pub(super) enum Next {
+pub(crate) enum Next {
     /// It ends this round again, on the next page.
     Wait(Round),
     Repeat(Round),
@@ -49,17 +48,17 @@ pub(super) enum Next {
 }
 
 impl Round {
-    pub(super) async fn first(control: &Arc<Control>, only: Option<&str>) -> Answer<Self> {
-        Ok(Self { began_with: fingerprint(control, only).await?.0, ..Self::default() })
+    pub(crate) async fn first(peers: &Peers, only: Option<&str>) -> Answer<Self> {
+        Ok(Self { began_with: fingerprint(peers, only).await?.0, ..Self::default() })
     }
 
     /// Whether it reads only the members of shared groups.
-    pub(super) const fn is_repeat(self) -> bool {
+    pub(crate) const fn is_repeat(self) -> bool {
         self.repeats > 0
     }
 
-    pub(super) async fn end(self, control: &Arc<Control>, only: Option<&str>) -> Answer<Next> {
-        let (began_with, waiting_in) = fingerprint(control, only).await?;
+    pub(crate) async fn end(self, peers: &Peers, only: Option<&str>) -> Answer<Next> {
+        let (began_with, waiting_in) = fingerprint(peers, only).await?;
         if waiting_in.is_some() && self.waits < WAITS_MAX {
             tokio::time::sleep(WAIT).await;
             return Ok(Next::Wait(Self { waits: self.waits + 1, ..self }));
@@ -84,8 +83,8 @@ impl Round {
 
 /// A number that changes with each hand-back, and when a process comes or goes, because its count ends with it. With it
 /// comes a tenant that has messages between two members, where no session shows them.
-async fn fingerprint(control: &Arc<Control>, only: Option<&str>) -> Answer<(u64, Option<String>)> {
-    let answers = control.call_all(CountHandBacks(only.map(str::to_owned))).await.answers;
+async fn fingerprint(peers: &Peers, only: Option<&str>) -> Answer<(u64, Option<String>)> {
+    let answers = peers.call_all(CountHandBacks(only.map(str::to_owned))).await.answers;
     let ranges = answers.iter().filter_map(|(_, counted)| counted.replicated).max().unwrap_or(0);
     let served: BTreeSet<u16> = answers.iter().flat_map(|(_, counted)| counted.served.iter().copied()).collect();
     if served.len() < usize::from(ranges) {
@@ -115,12 +114,12 @@ struct Counted {
 impl Call for CountHandBacks {
     type Answer = Counted;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Counted, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Counted> {
         // A tenant that is unknown here has no sessions here, under any index.
-        let only = self.0.map(|name| control.local.registry.find(&name).map_or(TenantIdx(u32::MAX), |it| it.idx));
+        let only = self.0.map(|name| local.registry.find(&name).map_or(TenantIdx(u32::MAX), |it| it.idx));
         let command = |reply| AdminCommand::Store(StoreCommand::HandBacks(only, reply));
         let mut counted = Counted::default();
-        for shard in control.local.shards.ask_all(SHARD_TIMEOUT, command).await? {
+        for shard in local.shards.ask_all(SHARD_TIMEOUT, command).await? {
             counted.offered += shard.offered;
             counted.waiting_in = counted.waiting_in.or_else(|| shard.waiting_in.as_deref().map(str::to_owned));
             counted.replicated = shard.ranges.are_replicated.then_some(shard.ranges.total);

@@ -1,15 +1,16 @@
-//! Takes [calls](super::calls) through a third node while the connection between two nodes is broken.
+//! Takes [calls](crate::calls) through a third node while the connection between two nodes is broken.
 //!
 //! A call is sent only once, because it may have had its effect. So its way is tested first. That happens only while
 //! the shards of this node use a relay: they notice a broken connection long before a call would.
 
-use super::calls::{Call, Encoded, Peers, read_answer};
-use super::tasks::join_all;
-use super::{Control, lock};
+use super::{Call, Encoded, Listed, Peers, answer_in};
+use crate::Answer;
+use crate::local::tasks::{erase, join_all};
+use bifro_access::lock;
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
 use bifro_swim::Announcement;
-use futures_util::future::{BoxFuture, select_ok};
+use futures_util::future::select_ok;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -22,7 +23,7 @@ const WAY_KEPT_FOR: Duration = Duration::from_secs(2);
 /// The direct way is tested first, and one more third node after each such time.
 const HEAD_START: Duration = Duration::from_millis(50);
 
-calls! { Ping = "ping", Forward = "forward", Unreached = "unreached" }
+calls! { Peers: Ping = "ping", Forward = "forward", Unreached = "unreached" }
 
 /// Tests a way.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,9 +34,13 @@ impl Call for Ping {
     const IS_SERVED_EARLY: bool = true;
     type Answer = ();
 
-    async fn run(self, _: &Arc<Control>) -> Result<(), Problem> {
+    async fn run(self, _: &Arc<Peers>) -> Answer<()> {
         Ok(())
     }
+}
+
+fn ping(peers: &Peers) -> Encoded {
+    peers.encode(Ping::NAME, erase(Ping {}))
 }
 
 /// Asks a node which live nodes it cannot reach directly. It tests them only while its shards miss a link.
@@ -47,22 +52,21 @@ impl Call for Unreached {
     const IS_SERVED_EARLY: bool = true;
     type Answer = Vec<u64>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Vec<u64>, Problem> {
+    async fn run(self, peers: &Arc<Peers>) -> Answer<Vec<u64>> {
         let misses_link =
-            control.local.state.metrics.iter().any(|it| it.links_relayed.read() + it.nodes_unheard.read() > 0);
-        let others = control.peers.others().into_iter().filter(|_| misses_link);
+            peers.local.state.metrics.iter().any(|it| it.links_relayed.read() + it.nodes_unheard.read() > 0);
+        let others = peers.others().into_iter().filter(|_| misses_link);
         let tests = others
             .filter_map(|member| Some((member.id.0, member.remote?)))
-            .map(|(id, to)| async move { control.peers.send(&to, Encoded::of(Ping {})).await.is_err().then_some(id) });
+            .map(|(id, to)| async move { peers.send(&to, ping(peers)).await.is_err().then_some(id) });
         Ok(join_all(Vec::from_iter(tests)).await.into_iter().flatten().collect())
     }
 }
 
 /// The pairs of nodes that both answer this one, but not each other.
-pub(super) async fn apart(control: &Arc<Control>) -> Vec<(String, String)> {
-    let members = control.peers.members().0.into_iter();
-    let asked =
-        members.map(|member| async move { Some((member.id.0, control.call(&member, Unreached {}).await.ok()?)) });
+pub(crate) async fn apart(peers: &Peers) -> Vec<(String, String)> {
+    let members = peers.members().0.into_iter();
+    let asked = members.map(|member| async move { Some((member.id.0, peers.call(&member, Unreached {}).await.ok()?)) });
     let answers = BTreeMap::from_iter(join_all(Vec::from_iter(asked)).await.into_iter().flatten());
     let pairs =
         answers.iter().flat_map(|(&one, others)| others.iter().map(move |&other| (one.min(other), one.max(other))));
@@ -83,11 +87,12 @@ struct Forward {
 impl Call for Forward {
     type Answer = Box<RawValue>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+    async fn run(self, peers: &Arc<Peers>) -> Answer<Self::Answer> {
         let id = NodeId(self.to);
-        let to = control.peers.others().into_iter().find(|member| member.id == id).and_then(|member| member.remote);
+        let to = peers.others().into_iter().find(|member| member.id == id).and_then(|member| member.remote);
         let to = to.ok_or_else(|| Problem::unavailable(format!("{id} is dead, or cut off")))?;
-        read_answer(control.peers.send(&to, Encoded { name: self.name, call: self.call, within: self.within }).await)
+        let outcome = peers.send(&to, Encoded { name: self.name, call: self.call, within: self.within }).await?;
+        answer_in(&outcome).map(RawValue::to_owned)
     }
 }
 
@@ -95,25 +100,22 @@ impl Call for Forward {
 #[derive(Debug, Default)]
 pub(super) struct Detours(Mutex<HashMap<NodeId, (Instant, Option<Announcement>)>>);
 
-/// Runs a call on another node.
-pub(super) fn call<'a>(
-    peers: &'a Peers,
-    to: &'a Announcement,
+/// Sends a call directly or through a third node, and returns the JSON of its outcome.
+pub(super) async fn send(
+    peers: &Peers,
+    via: Option<&Announcement>,
+    to: &Announcement,
     call: Encoded,
-) -> BoxFuture<'a, Result<Vec<u8>, Problem>> {
-    Box::pin(async move { send(peers, third_node(peers, to).await.as_ref(), to, call).await })
-}
-
-async fn send(peers: &Peers, via: Option<&Announcement>, to: &Announcement, call: Encoded) -> Result<Vec<u8>, Problem> {
+) -> Answer<Vec<u8>> {
     let Some(via) = via else { return peers.send(to, call).await };
     let Encoded { name, call, within } = call;
-    let forward = Encoded::of(Forward { to: to.id.0, name, call, within });
+    let forward = peers.encode(Forward::NAME, erase(Forward { to: to.id.0, name, call, within }));
     // The third node must give up first, so that the error names the right node.
     peers.send(via, Encoded { within: within + HEAD_START, ..forward }).await
 }
 
 /// `None` if the direct way answers first, or if no way answers.
-async fn third_node(peers: &Peers, to: &Announcement) -> Option<Announcement> {
+pub(super) async fn third_node(peers: &Peers, to: &Announcement) -> Option<Announcement> {
     if peers.local.state.metrics.iter().all(|shard| shard.links_relayed.read() == 0) {
         return None;
     }
@@ -125,7 +127,8 @@ async fn third_node(peers: &Peers, to: &Announcement) -> Option<Announcement> {
     let tests = select_ok((0..).zip([None].into_iter().chain(thirds)).map(|(nth, via)| {
         Box::pin(async move {
             tokio::time::sleep(HEAD_START * nth).await;
-            read_answer(send(peers, via.as_ref(), to, Encoded::of(Ping {})).await).map(|()| via)
+            let outcome = send(peers, via.as_ref(), to, ping(peers)).await?;
+            answer_in(&outcome).map(|_| via)
         })
     }));
     let via = tokio::time::timeout(Ping::TIMEOUT, tests).await.ok().and_then(|first| first.ok()?.0);

@@ -1,6 +1,6 @@
 //! Converts clients and subscriptions to the entries of a backup, and back.
 
-use crate::selector::{ANY_TOPIC, address_of};
+use crate::Answer;
 use bifro_access::auth::notes;
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{Identity, Permission, Subscribed};
@@ -10,6 +10,8 @@ use bifro_core::credentials::Credentials;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::ports::SubOptions;
 use bifro_events::message::qos;
+use bifro_events::selection::ANY_TOPIC;
+use bifro_events::selection::address_of;
 use bifro_mqtt::topic::ParsedFilter;
 use std::num::NonZeroU32;
 
@@ -26,14 +28,14 @@ fn permission(rule: &Rule) -> Permission {
 }
 
 /// As [`identity_of`], for the owner of a session. Its login can still be revoked after a restore.
-pub(super) fn owner_of(client: &ClientInfo) -> Identity {
+pub(crate) fn owner_of(client: &ClientInfo) -> Identity {
     let mut identity = identity_of(client);
     let note = |words: &[u64]| notes::note(notes::CREDENTIALS, &serde_json::json!(words).to_string());
     identity.rules.extend(client.credentials.to_words().map(|words| permission(&note(&words))));
     identity
 }
 
-pub(super) fn identity_of(client: &ClientInfo) -> Identity {
+pub(crate) fn identity_of(client: &ClientInfo) -> Identity {
     Identity {
         tenant: client.tenant.to_string(),
         client_id: client.client_id.to_string(),
@@ -51,7 +53,7 @@ pub(super) fn identity_of(client: &ClientInfo) -> Identity {
     }
 }
 
-pub(super) fn client_of(identity: &Identity) -> Result<Client, Problem> {
+pub(crate) fn client_of(identity: &Identity) -> Answer<Client> {
     let texts = [&*identity.tenant, &identity.client_id, &identity.user]
         .into_iter()
         .chain(identity.rules.iter().map(|rule| &*rule.pattern));
@@ -80,19 +82,19 @@ pub(super) fn client_of(identity: &Identity) -> Result<Client, Problem> {
     }))
 }
 
-pub(super) fn check_ids(ids: &[NonZeroU32]) -> Result<(), Problem> {
+pub(crate) fn check_ids(ids: &[NonZeroU32]) -> Answer<()> {
     match ids.iter().find(|id| id.get() > SUBSCRIPTION_ID_MAX) {
         Some(id) => Err(Problem::invalid("subscription_id", format!("{id} is above {SUBSCRIPTION_ID_MAX}"))),
         None => Ok(()),
     }
 }
 
-pub(super) fn subscribed_of((filter, options): Subscription) -> Subscribed {
+pub(crate) fn subscribed_of((filter, options): Subscription) -> Subscribed {
     let SubOptions { qos, no_local, retain_as_published, subscription_id, check_deliveries: check } = options;
     Subscribed { filter, qos: qos as u8, no_local, retain_as_published, subscription_id, check }
 }
 
-pub(super) fn subscription_of(subscribed: &Subscribed) -> Result<Subscription, Problem> {
+pub(crate) fn subscription_of(subscribed: &Subscribed) -> Answer<Subscription> {
     let Subscribed { ref filter, qos: level, no_local, retain_as_published, subscription_id, check } = *subscribed;
     ParsedFilter::parse(filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()))?;
     check_ids(subscription_id.as_slice())?;
@@ -102,7 +104,7 @@ pub(super) fn subscription_of(subscribed: &Subscribed) -> Result<Subscription, P
     ))
 }
 
-pub(super) fn transport_named(name: &str) -> Transport {
+pub(crate) fn transport_named(name: &str) -> Transport {
     let others = [Transport::Tls, Transport::Ws, Transport::Wss, Transport::Unix];
     others.into_iter().find(|one| one.name() == name).unwrap_or(Transport::Tcp)
 }

@@ -3,8 +3,9 @@
 //! An item that exists during the whole walk is listed exactly once. A session keeps its position when its range gets
 //! another leader, so a cursor survives that.
 
-use super::Control;
-use super::calls::{Call, Member, Peers};
+use super::{Call, Member, Peers};
+use crate::Answer;
+use crate::local::Local;
 use bifro_api_types::request::Paging;
 use bifro_api_types::{Page, Problem, Unanswered};
 use bifro_broker::AdminCommand;
@@ -17,17 +18,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// After this time a page ends, however few items it has.
-pub(super) const PAGE_TIME: Duration = Duration::from_secs(3);
+pub(crate) const PAGE_TIME: Duration = Duration::from_secs(3);
 /// After this many bytes of text a page ends.
-pub(super) const PAGE_BYTES: usize = 2 << 20;
+pub(crate) const PAGE_BYTES: usize = 2 << 20;
 /// The pause between attempts while a range has no leader.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-calls! { ListParts = "survey" }
+calls! { Local: ListParts = "survey" }
 
 /// A table with a part of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Part {
+pub(crate) enum Part {
     /// The connections of a shard.
     Shard { node: u64, shard: usize },
     /// The sessions of a range. It has a node only if it is not replicated.
@@ -36,35 +37,35 @@ pub enum Part {
 
 /// A position in a part: an entry of its table, and how many items of that entry have been listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offset {
-    pub(super) at: u32,
-    pub(super) skip: usize,
+pub(crate) struct Offset {
+    pub(crate) at: u32,
+    pub(crate) skip: usize,
 }
 
 /// Asks a node for at most `limit` items of a part.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct PageRequest {
-    pub(super) part: Part,
-    pub(super) from: Offset,
-    pub(super) limit: usize,
+pub(crate) struct PageRequest {
+    pub(crate) part: Part,
+    pub(crate) from: Offset,
+    pub(crate) limit: usize,
 }
 
 /// What a [`PageRequest`] has found.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Found<T> {
+pub(crate) struct Found<T> {
     items: Vec<T>,
-    pub next: Option<Offset>,
+    pub(crate) next: Option<Offset>,
 }
 
 /// An item of a list.
-pub trait Item {
+pub(crate) trait Item {
     /// The bytes of text in it that clients have chosen.
     fn text_bytes(&self) -> usize;
 }
 
 impl PageRequest {
     /// Turns each entry of a slice into its position and its items, until the step has enough.
-    pub(super) fn collect<E, T: Item, I: IntoIterator<Item = T>>(
+    pub(crate) fn collect<E, T: Item, I: IntoIterator<Item = T>>(
         self,
         slice: Slice<E>,
         mut expand: impl FnMut(E) -> (u32, I),
@@ -86,49 +87,46 @@ impl PageRequest {
 
 /// Asks a node for its shards and the ranges that it serves.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct ListParts {}
+pub(crate) struct ListParts {}
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Parts {
+pub(crate) struct Parts {
     shards: usize,
     /// The number of the cluster's ranges. None if this node's ranges are its own.
     replicated: Option<u16>,
     /// Ranges with their numbers of sessions.
-    pub(super) served: Vec<(u16, u64)>,
+    pub(crate) served: Vec<(u16, u64)>,
 }
 
 impl Call for ListParts {
     const TIMEOUT: Duration = Duration::from_secs(1);
     type Answer = Parts;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Parts, Problem> {
-        let shards = control
-            .local
-            .shards
-            .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Ranges(reply)))
-            .await?;
+    async fn run(self, local: &Arc<Local>) -> Answer<Parts> {
+        let shards =
+            local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Ranges(reply))).await?;
         let replicated = shards.first().and_then(|shard| shard.are_replicated.then_some(shard.total));
         let served = shards.iter().flat_map(|shard| &shard.served).map(|(range, sessions)| (range.0, *sessions));
         Ok(Parts { shards: shards.len(), replicated, served: served.collect() })
     }
 }
 
-pub(super) fn no_leader() -> Problem {
+pub(crate) fn no_leader() -> Problem {
     Problem::unavailable("a range of persistent sessions has no leader: try again; `bifroctl range list` says more")
 }
 
 /// Who has which part.
-pub(super) struct Layout {
+pub(crate) struct Layout {
     /// Ranges without sessions are usually left out. A range without a leader has no member.
-    pub(super) parts: BTreeMap<Part, Option<Member>>,
+    pub(crate) parts: BTreeMap<Part, Option<Member>>,
     /// The nodes that have replicated ranges.
-    pub(super) hosts: Vec<Member>,
-    pub(super) unanswered: Vec<Unanswered>,
+    pub(crate) hosts: Vec<Member>,
+    pub(crate) unanswered: Vec<Unanswered>,
 }
 
 /// Which parts a list has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Over {
+pub(crate) enum Over {
     Shards,
     Ranges,
     Both,
@@ -140,13 +138,13 @@ impl Over {
     }
 }
 
-pub(super) async fn read_layout(control: &Arc<Control>) -> Layout {
-    read_layout_from(control, 1).await
+pub(crate) async fn read_layout(peers: &Peers) -> Layout {
+    read_layout_from(peers, 1).await
 }
 
 /// The layout with the ranges that have at least `sessions_min` sessions.
-pub(super) async fn read_layout_from(control: &Arc<Control>, sessions_min: u64) -> Layout {
-    let listed = control.call_all(ListParts {}).await;
+pub(crate) async fn read_layout_from(peers: &Peers, sessions_min: u64) -> Layout {
+    let listed = peers.call_all(ListParts {}).await;
     let ranges = listed.answers.iter().filter_map(|(_, node)| node.replicated).max().unwrap_or(0);
     let mut parts: BTreeMap<_, _> = (0..ranges).map(|range| (Part::Range { range, node: None }, None)).collect();
     let mut hosts = Vec::new();
@@ -167,19 +165,19 @@ pub(super) async fn read_layout_from(control: &Arc<Control>, sessions_min: u64) 
 }
 
 /// One page of the list `name`. With `node`, only of the parts that this node has.
-pub async fn page<T: Item, C: Call<Answer = Found<T>>>(
-    control: &Arc<Control>,
+pub(crate) async fn page<T: Item, C: Call<Answer = Found<T>>>(
+    peers: &Peers,
     (name, over): (&str, Over),
     node: Option<&str>,
     paging: &Paging,
     call: impl Fn(PageRequest) -> C,
-) -> Result<Page<T>, Problem> {
+) -> Answer<Page<T>> {
     let first = (Part::Shard { node: 0, shard: 0 }, Offset::default());
     let (mut position, limit) =
-        (control.cursors.read(name, paging.cursor.as_deref())?.unwrap_or(first), paging.limit());
-    let node = node.map(|node| find_node(&control.peers, node)).transpose()?;
-    control.local.shards.pace().await;
-    let mut layout = read_layout(control).await;
+        (peers.local.cursors.read(name, paging.cursor.as_deref())?.unwrap_or(first), paging.limit());
+    let node = node.map(|node| find_node(peers, node)).transpose()?;
+    peers.local.shards.pace().await;
+    let mut layout = read_layout(peers).await;
     let (began, mut items, mut bytes, mut missing) = (Instant::now(), Vec::new(), 0, Vec::new());
     let mut passed = None;
     let next = loop {
@@ -194,7 +192,7 @@ pub async fn page<T: Item, C: Call<Answer = Found<T>>>(
         }
         let step = PageRequest { part, from: position.1, limit: limit - items.len() };
         let found = match member {
-            Some(member) => control.call(member, call(step)).await.map_err(|why| Unanswered::new(Some(member.id), why)),
+            Some(member) => peers.call(member, call(step)).await.map_err(|why| Unanswered::new(Some(member.id), why)),
             None => Err(Unanswered::new(None, no_leader())),
         };
         match found {
@@ -208,7 +206,7 @@ pub async fn page<T: Item, C: Call<Answer = Found<T>>>(
             }
             Err(_) if matches!(part, Part::Range { .. }) && began.elapsed() < FAILOVER => {
                 tokio::time::sleep(RETRY_PAUSE).await;
-                layout = read_layout(control).await;
+                layout = read_layout(peers).await;
             }
             Err(unanswered) => {
                 passed = Some(part);
@@ -223,10 +221,14 @@ pub async fn page<T: Item, C: Call<Answer = Found<T>>>(
     missing.extend(layout.unanswered.iter().filter(|of| hides_items(of)).cloned());
     bifro_core::sort::by(&mut missing, |one, other| one.node.cmp(&other.node));
     missing.dedup_by(|one, other| one.node == other.node);
-    Ok(Page { items, next_cursor: next.map(|position| control.cursors.write(name, &position)), unanswered: missing })
+    Ok(Page {
+        items,
+        next_cursor: next.map(|position| peers.local.cursors.write(name, &position)),
+        unanswered: missing,
+    })
 }
 
-fn find_node(peers: &Peers, name: &str) -> Result<bifro_core::ids::NodeId, Problem> {
+fn find_node(peers: &Peers, name: &str) -> Answer<bifro_core::ids::NodeId> {
     let id =
         name.parse().map_err(|_| Problem::invalid("node", "this is not a node id: `bifroctl cluster` shows them"))?;
     let unknown = || Problem::not_found(format!("the cluster has no node {id}")).at("node");

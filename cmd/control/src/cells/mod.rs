@@ -4,6 +4,7 @@
 mod certificates;
 mod cluster;
 mod health;
+pub(crate) mod nodes;
 mod reach;
 mod shards;
 

@@ -5,7 +5,7 @@
 //! range at all, or is still starting.
 
 use super::AdminState;
-use crate::lock;
+use bifro_access::lock;
 use bifro_cluster::View;
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;

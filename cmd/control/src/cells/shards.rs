@@ -1,7 +1,7 @@
 //! Sends a range command to all shards of this node without blocking. The last shard to answer delivers the combined
 //! result.
 
-use crate::lock;
+use bifro_access::lock;
 use bifro_broker::{Command, RangeReply};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_transport::mesh::InletSender;

@@ -1,15 +1,15 @@
 //! Connected clients: list, show, disconnect; and why others were refused.
 
-use super::Answer;
+use super::locate::Located;
+use super::refusals::Recall;
+use super::selector;
 use super::sessions::{ambiguous, find_session};
-use crate::Control;
-use crate::api_keys::Permissions;
-use crate::calls::Call;
-use crate::locate::Located;
-use crate::refusals::Recall;
-use crate::selector::{self, address_of};
-use crate::shards::{DISCONNECTED_PER_TURN, Position};
-use crate::walk::{self, Found, Item, Over, PageRequest, Part};
+use crate::Answer;
+use crate::calls::walk::{self, Found, Item, Over, PageRequest, Part};
+use crate::calls::{Call, Peers};
+use crate::keys::Permissions;
+use crate::local::Local;
+use crate::local::shards::{DISCONNECTED_PER_TURN, Position};
 use bifro_api_types::clients::{
     Client, ClientDetails, ClientName, ClientQuery, Disconnect, Refusal, RefusalQuery, Selector,
 };
@@ -20,6 +20,7 @@ use bifro_broker::{ClientAction, ClientReport, Disconnection, TenantPolicy};
 use bifro_core::admin::SLICE_WORK;
 use bifro_core::client::{ClientInfo, Version};
 use bifro_core::timing::api::LONG_CALL_TIMEOUT;
+use bifro_events::selection::address_of;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Status;
 use serde::{Deserialize, Serialize};
@@ -29,26 +30,26 @@ use std::time::Duration;
 /// Bytes of a text that an operator gives as a reason.
 const TEXT_BYTES_MAX: usize = 1_024;
 
-calls! { ListClients = "list_clients", FindClient = "find_client", DisconnectClients = "disconnect" }
+calls! { Local: ListClients = "list_clients", FindClient = "find_client", DisconnectClients = "disconnect" }
 
 pub async fn list_clients(
-    control: Arc<Control>,
+    peers: Arc<Peers>,
     who: Principal,
     Paged(selector, paging): Paged<Selector>,
 ) -> Answer<Page<Client>> {
     let selector = selector::restrict(selector, &who)?;
     let call = |step| ListClients(selector.clone(), step);
-    walk::page(&control, ("clients", Over::Shards), selector.node.as_deref(), &paging, call).await
+    walk::page(&peers, ("clients", Over::Shards), selector.node.as_deref(), &paging, call).await
 }
 
-pub async fn show_client(control: Arc<Control>, who: Principal, query: ClientQuery) -> Answer<ClientDetails> {
+pub async fn show_client(peers: Arc<Peers>, who: Principal, query: ClientQuery) -> Answer<ClientDetails> {
     let name = selector::resolve(query, &who)?;
     let (tenant, client_id) = (Some(name.tenant.clone()), Some(name.client_id.clone()));
     let recall = Recall { tenant, with_unauthenticated: who.tenant.is_none(), client_id, limit: 1 };
     let (connection, session, (mut refusals, _)) = tokio::join!(
-        async { find_client(&control, &name, &Located::find(&control, &name).await).await },
-        find_session(&control, &name),
-        newest_refusals(&control, recall)
+        async { find_client(&peers, &name, &Located::find(&peers, &name).await).await },
+        find_session(&peers, &name),
+        newest_refusals(&peers, recall)
     );
     let (connection, mut unanswered) = connection?;
     let session = match session {
@@ -68,7 +69,7 @@ pub async fn show_client(control: Arc<Control>, who: Principal, query: ClientQue
 }
 
 /// Checks a text that may go into a packet or a record.
-pub(super) fn check_text(field: &str, text: Option<&str>) -> Result<(), Problem> {
+pub(crate) fn check_text(field: &str, text: Option<&str>) -> Answer<()> {
     match text {
         Some(text) if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) => Err(Problem::invalid(
             field,
@@ -78,7 +79,7 @@ pub(super) fn check_text(field: &str, text: Option<&str>) -> Result<(), Problem>
     }
 }
 
-pub async fn disconnect_clients(control: Arc<Control>, who: Principal, asked: Disconnect) -> Answer<Changed> {
+pub async fn disconnect_clients(peers: Arc<Peers>, who: Principal, asked: Disconnect) -> Answer<Changed> {
     let tenant = who.tenant(asked.tenant.clone())?;
     if asked.all == (asked.client_id.is_some() || asked.user.is_some()) {
         return Err(Problem::invalid("client_id", "give client_id, user or both; or else `\"all\": true`"));
@@ -88,7 +89,7 @@ pub async fn disconnect_clients(control: Arc<Control>, who: Principal, asked: Di
     }
     check_text("reason", asked.reason.as_deref())?;
     check_text("server_reference", asked.server_reference.as_deref())?;
-    let (count, unanswered) = disconnect(&control, tenant.clone(), asked.clone()).await;
+    let (count, unanswered) = disconnect(&peers, tenant.clone(), asked.clone()).await;
     match (count, asked.client_id) {
         (0, Some(client_id)) if unanswered.is_empty() => {
             Err(ClientName { tenant, client_id, user: asked.user }.missing("connected client"))
@@ -97,10 +98,10 @@ pub async fn disconnect_clients(control: Arc<Control>, who: Principal, asked: Di
     }
 }
 
-pub async fn list_refusals(control: Arc<Control>, who: Principal, query: RefusalQuery) -> Answer<Page<Refusal>> {
+pub async fn list_refusals(peers: Arc<Peers>, who: Principal, query: RefusalQuery) -> Answer<Page<Refusal>> {
     let (tenant, limit) = (who.scope(query.tenant)?, check_limit(query.limit)?);
     let recall = Recall { with_unauthenticated: tenant.is_none(), tenant, client_id: query.client_id, limit };
-    let (items, unanswered) = newest_refusals(&control, recall).await;
+    let (items, unanswered) = newest_refusals(&peers, recall).await;
     Ok(Page { items, next_cursor: None, unanswered })
 }
 
@@ -111,9 +112,9 @@ impl Item for Client {
 }
 
 /// Says what limits a client that has all the messages that it may have.
-fn full_window(control: &Control, client: &ClientInfo, Status { in_flight, window, .. }: &Status) -> Option<String> {
+fn full_window(local: &Local, client: &ClientInfo, Status { in_flight, window, .. }: &Status) -> Option<String> {
     (*in_flight >= usize::from(*window) && *window > 0).then(|| {
-        let settings = control.local.policies.policy(&client.tenant).0;
+        let settings = local.policies.policy(&client.tenant).0;
         let setting = match *window {
             window if window == settings.send_maximum => "the tenant's send_maximum",
             window if client.version != Version::V5 && window == settings.mqtt_3_qos2_send_maximum => {
@@ -126,8 +127,8 @@ fn full_window(control: &Control, client: &ClientInfo, Status { in_flight, windo
     })
 }
 
-pub(super) fn shown_client(
-    control: &Control,
+pub(crate) fn shown_client(
+    local: &Local,
     ClientReport { client, status, traffic, unsent_bytes, .. }: ClientReport,
 ) -> Client {
     Client {
@@ -137,15 +138,15 @@ pub(super) fn shown_client(
         address: address_of(&client),
         protocol: client.version.into(),
         transport: client.transport.name().to_owned(),
-        node: control.local.node().to_string(),
-        connected_at: control.local.clock.date(traffic.since),
-        last_packet_at: control.local.clock.date(status.last_packet_at),
+        node: local.node().to_string(),
+        connected_at: local.clock.date(traffic.since),
+        last_packet_at: local.clock.date(status.last_packet_at),
         keep_alive_s: status.keep_alive_s,
         persistent: status.is_persistent,
         session_expiry_s: status.expiry_s,
         subscriptions: status.subscriptions,
         in_flight: status.in_flight,
-        window_full: full_window(control, &client, &status),
+        window_full: full_window(local, &client, &status),
         queued: status.queued,
         queued_bytes: status.queued_bytes,
         unsent_bytes,
@@ -154,14 +155,14 @@ pub(super) fn shown_client(
         bytes_received: traffic.bytes_received,
         bytes_sent: traffic.bytes_sent,
         will_topic: status.will_topic.map(String::from),
-        credentials_expire_at: client.expires_at.map(|at| control.local.clock.date(at)),
+        credentials_expire_at: client.expires_at.map(|at| local.clock.date(at)),
     }
 }
 
 /// The newest refusals of all nodes.
-async fn newest_refusals(control: &Arc<Control>, recall: Recall) -> (Vec<Refusal>, Vec<Unanswered>) {
+async fn newest_refusals(peers: &Peers, recall: Recall) -> (Vec<Refusal>, Vec<Unanswered>) {
     let limit = recall.limit;
-    let (nodes, unanswered) = control.call_all(recall).await.split();
+    let (nodes, unanswered) = peers.call_all(recall).await.split();
     let mut refusals: Vec<_> = nodes.flatten().collect();
     bifro_core::sort::by_key(&mut refusals, |refusal| std::cmp::Reverse(refusal.at));
     refusals.truncate(limit);
@@ -174,18 +175,18 @@ struct ListClients(Selector, PageRequest);
 impl Call for ListClients {
     type Answer = Found<Client>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Found<Client>, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Found<Client>> {
         let Self(selector, step) = self;
         let Part::Shard { shard, .. } = step.part else {
             return Err(Problem::invalid("cursor", "it is of another list"));
         };
-        control.local.shards.pace().await;
+        local.shards.pace().await;
         let scan = selector::scan(&selector, step.from.at, step.limit, false);
-        let slice = control.local.shards.clients(shard, scan, ClientAction::Report).await?;
+        let slice = local.shards.clients(shard, scan, ClientAction::Report).await?;
         Ok(step.collect(slice, |report| {
             (
                 report.slot.index,
-                selector::has_state(&selector, true, report.status.queued).then(|| shown_client(control, report)),
+                selector::has_state(&selector, true, report.status.queued).then(|| shown_client(local, report)),
             )
         }))
     }
@@ -203,21 +204,21 @@ impl Call for FindClient {
     /// Two are enough to tell that the name is ambiguous.
     type Answer = Vec<Client>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Vec<Client>, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Vec<Client>> {
         let (scan, mut found) = (selector::scan(&self.name.selector(), 0, SLICE_WORK, false), Vec::new());
-        let note = |_, report| found.extend((found.len() < 2).then(|| shown_client(control, report)));
-        control.local.shards.for_clients_at(self.at.as_deref(), scan, ClientAction::Report, note).await?;
+        let note = |_, report| found.extend((found.len() < 2).then(|| shown_client(local, report)));
+        local.shards.for_clients_at(self.at.as_deref(), scan, ClientAction::Report, note).await?;
         Ok(found)
     }
 }
 
 /// The connection of a client, and the nodes that may have it but have not answered.
-pub(super) async fn find_client(
-    control: &Arc<Control>,
+pub(crate) async fn find_client(
+    peers: &Peers,
     name: &ClientName,
     located: &Located,
-) -> Result<(Option<Client>, Vec<Unanswered>), Problem> {
-    let (nodes, unanswered) = located.call(control, |at| FindClient { name: name.clone(), at }).await.split();
+) -> Answer<(Option<Client>, Vec<Unanswered>)> {
+    let (nodes, unanswered) = located.call(peers, |at| FindClient { name: name.clone(), at }).await.split();
     let found: Vec<_> = nodes.flatten().collect();
     if found.iter().any(|client| client.user != found[0].user) {
         return Err(ambiguous());
@@ -238,7 +239,7 @@ impl Call for DisconnectClients {
     const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     type Answer = usize;
 
-    async fn run(self, control: &Arc<Control>) -> Result<usize, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<usize> {
         let Disconnect { tenant, client_id, user, reason, server_reference, permanently, will, .. } = self.asked;
         let how = Disconnection {
             reason: match (&server_reference, permanently) {
@@ -253,20 +254,20 @@ impl Call for DisconnectClients {
         let selector = Selector { tenant, client_id, user, ..Selector::default() };
         let scan = selector::scan(&selector, 0, DISCONNECTED_PER_TURN, false);
         let (action, mut count) = (ClientAction::Disconnect(Arc::new(how)), 0);
-        control.local.shards.for_clients_at(self.at.as_deref(), scan, action, |_, _| count += 1).await?;
+        local.shards.for_clients_at(self.at.as_deref(), scan, action, |_, _| count += 1).await?;
         Ok(count)
     }
 }
 
 /// Disconnects clients of `tenant` on all nodes. Returns how many, and the nodes that have not answered.
-pub(super) async fn disconnect(control: &Arc<Control>, tenant: String, asked: Disconnect) -> (usize, Vec<Unanswered>) {
+pub(crate) async fn disconnect(peers: &Peers, tenant: String, asked: Disconnect) -> (usize, Vec<Unanswered>) {
     let located = match asked.client_id.clone() {
         Some(client_id) => {
-            Located::find(control, &ClientName { tenant: tenant.clone(), client_id, user: asked.user.clone() }).await
+            Located::find(peers, &ClientName { tenant: tenant.clone(), client_id, user: asked.user.clone() }).await
         }
         None => Located::UNKNOWN,
     };
     let asked = Disconnect { tenant: Some(tenant), ..asked };
-    let (counts, unanswered) = located.call(control, |at| DisconnectClients { asked: asked.clone(), at }).await.split();
+    let (counts, unanswered) = located.call(peers, |at| DisconnectClients { asked: asked.clone(), at }).await.split();
     (counts.sum(), unanswered)
 }

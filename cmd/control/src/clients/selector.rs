@@ -1,9 +1,8 @@
 //! Applies the conditions that select clients.
 
-pub use bifro_events::selection::{ANY_TOPIC, address_of};
-
-use super::api_keys::Permissions;
-use super::local::Local;
+use crate::Answer;
+use crate::keys::Permissions;
+use crate::local::Local;
 use bifro_api_types::Problem;
 use bifro_api_types::clients::{ClientName, ClientQuery, Selector};
 use bifro_api_types::keys::Principal;
@@ -11,12 +10,12 @@ use bifro_core::admin::{Scan, SessionKey};
 use bifro_core::ids::TenantIdx;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
-use bifro_events::selection::Selected;
+use bifro_events::selection::{ANY_TOPIC, Selected};
 use bifro_mqtt::topic::check_name;
 use std::sync::Arc;
 
 /// Checks the conditions, and restricts them to what `who` may see.
-pub(super) fn restrict(selector: Selector, who: &Principal) -> Result<Selector, Problem> {
+pub(crate) fn restrict(selector: Selector, who: &Principal) -> Answer<Selector> {
     if let Some(topic) = &selector.topic {
         check_name(topic, &ANY_TOPIC).map_err(|error| Problem::invalid("topic", error.to_string()))?;
     }
@@ -24,20 +23,20 @@ pub(super) fn restrict(selector: Selector, who: &Principal) -> Result<Selector, 
 }
 
 /// The name of one client that `who` may see.
-pub(super) fn resolve(query: ClientQuery, who: &Principal) -> Result<ClientName, Problem> {
+pub(crate) fn resolve(query: ClientQuery, who: &Principal) -> Answer<ClientName> {
     Ok(ClientName { tenant: who.tenant(query.tenant)?, client_id: query.client_id, user: query.user })
 }
 
-pub(super) fn scan(selector: &Selector, from: u32, limit: usize, lists_subscriptions: bool) -> Scan {
+pub(crate) fn scan(selector: &Selector, from: u32, limit: usize, lists_subscriptions: bool) -> Scan {
     Scan { selection: Arc::new(Selected(selector.clone())), from, limit, lists_subscriptions }
 }
 
 /// The conditions that the shards leave to the admin thread.
-pub(super) fn has_state(selector: &Selector, is_connected: bool, queued: usize) -> bool {
+pub(crate) fn has_state(selector: &Selector, is_connected: bool, queued: usize) -> bool {
     selector.connected.is_none_or(|wanted| wanted == is_connected) && queued >= selector.queued_min.unwrap_or(0)
 }
 
-pub(super) fn session_key(local: &Local, name: &ClientName) -> SessionKey {
+pub(crate) fn session_key(local: &Local, name: &ClientName) -> SessionKey {
     // A question must not create a tenant. One that is unknown here has no session here, under any index.
     let tenant = local.registry.find(&name.tenant).unwrap_or_else(|| {
         let (settings, quota) = (TenantSettings::default(), Arc::new(Quota::new(&QuotaLimits::default())));

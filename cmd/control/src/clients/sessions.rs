@@ -1,12 +1,11 @@
 //! Persistent sessions: list, show, peek into the queue, clear it, end the session.
 
-use super::Answer;
-use super::clients::disconnect;
-use crate::Control;
-use crate::calls::Call;
+use super::connections::disconnect;
+use super::selector::{self, session_key};
+use crate::Answer;
+use crate::calls::walk::{self, Found, Item, Over, PageRequest, Part, RETRY_PAUSE, no_leader};
+use crate::calls::{Call, Peers};
 use crate::local::Local;
-use crate::selector::{self, ANY_TOPIC, address_of, session_key};
-use crate::walk::{self, Found, Item, Over, PageRequest, Part, RETRY_PAUSE, no_leader};
 use bifro_api_types::clients::{ClientName, ClientQuery, Disconnect, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
@@ -20,6 +19,8 @@ use bifro_core::ports::{InboxMessage, SubOptions};
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::message::{PREVIEW_BYTES, qos};
+use bifro_events::selection::ANY_TOPIC;
+use bifro_events::selection::address_of;
 use bifro_mqtt::topic::ParsedFilter;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -27,61 +28,60 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-calls! { ListSessions = "list_sessions", OnSession = "on_session" }
+calls! { Local: ListSessions = "list_sessions", OnSession = "on_session" }
 
 const SESSION: &str = "persistent session";
 
 pub async fn list_sessions(
-    control: Arc<Control>,
+    peers: Arc<Peers>,
     who: Principal,
     Paged(selector, paging): Paged<Selector>,
 ) -> Answer<Page<Session>> {
     let selector = selector::restrict(selector, &who)?;
     let call = |step| ListSessions(selector.clone(), step);
-    walk::page(&control, ("sessions", Over::Ranges), selector.node.as_deref(), &paging, call).await
+    walk::page(&peers, ("sessions", Over::Ranges), selector.node.as_deref(), &paging, call).await
 }
 
-pub async fn show_session(control: Arc<Control>, who: Principal, query: ClientQuery) -> Answer<Session> {
+pub async fn show_session(peers: Arc<Peers>, who: Principal, query: ClientQuery) -> Answer<Session> {
     let name = selector::resolve(query, &who)?;
-    find_session(&control, &name).await?.ok_or_else(|| name.missing(SESSION))
+    find_session(&peers, &name).await?.ok_or_else(|| name.missing(SESSION))
 }
 
-pub async fn end_session(control: Arc<Control>, who: Principal, query: ClientQuery) -> Answer<Changed> {
+pub async fn end_session(peers: Arc<Peers>, who: Principal, query: ClientQuery) -> Answer<Changed> {
     let name = selector::resolve(query, &who)?;
-    let session = find_session(&control, &name).await?.ok_or_else(|| name.missing(SESSION))?;
+    let session = find_session(&peers, &name).await?.ok_or_else(|| name.missing(SESSION))?;
     let name = ClientName { user: Some(session.user), ..name };
     if session.connected {
         // The end would close the connection too, but the client would read that as a takeover.
         let (ClientName { tenant, client_id, user }, reason) =
             (name.clone(), "an operator has ended the session".to_owned());
         disconnect(
-            &control,
+            &peers,
             tenant,
             Disconnect { client_id: Some(client_id), user, reason: Some(reason), ..Disconnect::default() },
         )
         .await;
     }
-    on_session(&control, &name, Op::End).await?;
+    on_session(&peers, &name, Op::End).await?;
     Ok(Changed::of(1, Vec::new()))
 }
 
 pub async fn peek_queue(
-    control: Arc<Control>,
+    peers: Arc<Peers>,
     who: Principal,
     Paged(query, paging): Paged<ClientQuery>,
 ) -> Answer<Page<ShownMessage>> {
     let (name, from) =
-        (selector::resolve(query, &who)?, control.cursors.read("queue", paging.cursor.as_deref())?.unwrap_or(0));
-    let Outcome::Queue(items, next) = on_session(&control, &name, Op::Peek { from, limit: paging.limit() }).await?
-    else {
+        (selector::resolve(query, &who)?, peers.local.cursors.read("queue", paging.cursor.as_deref())?.unwrap_or(0));
+    let Outcome::Queue(items, next) = on_session(&peers, &name, Op::Peek { from, limit: paging.limit() }).await? else {
         return Err(name.missing(SESSION));
     };
-    Ok(control.cursors.page("queue", items, next))
+    Ok(peers.local.cursors.page("queue", items, next))
 }
 
-pub async fn clear_queue(control: Arc<Control>, who: Principal, query: ClientQuery) -> Answer<Changed> {
+pub async fn clear_queue(peers: Arc<Peers>, who: Principal, query: ClientQuery) -> Answer<Changed> {
     let name = selector::resolve(query, &who)?;
-    let Outcome::Changed(count) = on_session(&control, &name, Op::Clear).await? else {
+    let Outcome::Changed(count) = on_session(&peers, &name, Op::Clear).await? else {
         return Err(name.missing(SESSION));
     };
     Ok(Changed::of(count, Vec::new()))
@@ -95,7 +95,7 @@ impl Item for Session {
 
 /// What to do to a session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Op {
+pub(crate) enum Op {
     Report,
     Peek { from: u64, limit: usize },
     End,
@@ -106,7 +106,7 @@ pub(super) enum Op {
 
 /// What has come of it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Missing,
     /// The connection has to make the change.
     Connected,
@@ -115,7 +115,7 @@ pub(super) enum Outcome {
     Queue(Vec<ShownMessage>, Option<u64>),
 }
 
-pub(super) fn ambiguous() -> Problem {
+pub(crate) fn ambiguous() -> Problem {
     Problem::conflict("several users have this client id: name the user").at("user")
 }
 
@@ -137,14 +137,14 @@ fn shown_session(local: &Local, report: &SessionReport) -> Session {
 }
 
 /// A queued message as it would be delivered.
-pub(super) async fn show_queued(local: &Local, queued: &InboxMessage, bytes_max: usize) -> Answer<ShownMessage> {
+pub(crate) async fn show_queued(local: &Local, queued: &InboxMessage, bytes_max: usize) -> Answer<ShownMessage> {
     let mut view = queued.message.view();
     (view.qos, view.retain) = (queued.qos, queued.retain);
-    super::blobs::show(local, view, bytes_max).await
+    crate::messages::blobs::show(local, view, bytes_max).await
 }
 
 /// One slice of the sessions of a range that this node serves.
-pub(crate) async fn scan_range(local: &Local, part: Part, scan: Scan) -> Result<Slice<SessionReport>, Problem> {
+pub(crate) async fn scan_range(local: &Local, part: Part, scan: Scan) -> Answer<Slice<SessionReport>> {
     let Part::Range { range, .. } = part else { return Err(Problem::invalid("cursor", "it is of another list")) };
     local.shards.pace().await;
     let command = |reply| AdminCommand::Store(StoreCommand::Sessions(RangeIdx(range), scan, reply));
@@ -156,7 +156,7 @@ pub(crate) fn operate(
     local: &Local,
     key: &SessionKey,
     op: &SessionOp,
-) -> impl Future<Output = Result<SessionOutcome, Problem>> + use<> {
+) -> impl Future<Output = Answer<SessionOutcome>> + use<> {
     let ask = |shard| {
         let (key, op) = (key.clone(), op.clone());
         local.shards.ask(shard, WORK_TIMEOUT, move |reply| AdminCommand::Store(StoreCommand::Session(key, op, reply)))
@@ -176,12 +176,12 @@ pub(crate) fn operate(
 }
 
 /// Applies an operation on the node that serves the session.
-pub(super) async fn on_session(control: &Arc<Control>, name: &ClientName, op: Op) -> Result<Outcome, Problem> {
+pub(crate) async fn on_session(peers: &Peers, name: &ClientName, op: Op) -> Answer<Outcome> {
     let began = Instant::now();
     loop {
-        let (members, _) = control.peers.members();
+        let (members, _) = peers.members();
         let mut calls: FuturesUnordered<_> =
-            members.iter().map(|member| control.call(member, OnSession(name.clone(), op.clone()))).collect();
+            members.iter().map(|member| peers.call(member, OnSession(name.clone(), op.clone()))).collect();
         let (mut is_missing, mut problem) = (false, no_leader());
         while let Some(answer) = calls.next().await {
             match answer {
@@ -200,8 +200,8 @@ pub(super) async fn on_session(control: &Arc<Control>, name: &ClientName, op: Op
     }
 }
 
-pub(super) async fn find_session(control: &Arc<Control>, name: &ClientName) -> Result<Option<Session>, Problem> {
-    Ok(if let Outcome::Report(session) = on_session(control, name, Op::Report).await? { Some(*session) } else { None })
+pub(crate) async fn find_session(peers: &Peers, name: &ClientName) -> Answer<Option<Session>> {
+    Ok(if let Outcome::Report(session) = on_session(peers, name, Op::Report).await? { Some(*session) } else { None })
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -210,15 +210,14 @@ struct ListSessions(Selector, PageRequest);
 impl Call for ListSessions {
     type Answer = Found<Session>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Found<Session>, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Found<Session>> {
         let Self(selector, step) = self;
-        let slice =
-            scan_range(&control.local, step.part, selector::scan(&selector, step.from.at, step.limit, false)).await?;
+        let slice = scan_range(local, step.part, selector::scan(&selector, step.from.at, step.limit, false)).await?;
         Ok(step.collect(slice, |report| {
             (
                 report.slot.index,
                 selector::has_state(&selector, report.is_connected, report.queued)
-                    .then(|| shown_session(&control.local, &report)),
+                    .then(|| shown_session(local, &report)),
             )
         }))
     }
@@ -232,8 +231,8 @@ impl Call for OnSession {
     const TIMEOUT: Duration = WORK_TIMEOUT;
     type Answer = Option<Outcome>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Option<Outcome>, Problem> {
-        let (key, mut cleared) = (session_key(&control.local, &self.0), 0);
+    async fn run(self, local: &Arc<Local>) -> Answer<Option<Outcome>> {
+        let (key, mut cleared) = (session_key(local, &self.0), 0);
         let mut op = match self.1 {
             Op::Report => SessionOp::Report,
             Op::Peek { from, limit } => SessionOp::Peek(InboxSeq(from), limit),
@@ -251,9 +250,9 @@ impl Call for OnSession {
             }
         };
         loop {
-            return Ok(Some(match operate(&control.local, &key, &op).await? {
+            return Ok(Some(match operate(local, &key, &op).await? {
                 SessionOutcome::Elsewhere => return Ok(None),
-                SessionOutcome::Refused(error) => return Err(control.local.refused(&key.tenant.name, error)),
+                SessionOutcome::Refused(error) => return Err(local.refused(&key.tenant.name, error)),
                 SessionOutcome::Ambiguous => return Err(ambiguous()),
                 SessionOutcome::Cleared(count, Some(below)) => {
                     (cleared, op) = (cleared + count, SessionOp::Clear(below));
@@ -264,11 +263,11 @@ impl Call for OnSession {
                 }
                 SessionOutcome::Missing => Outcome::Missing,
                 SessionOutcome::Connected => Outcome::Connected,
-                SessionOutcome::Report(report) => Outcome::Report(Box::new(shown_session(&control.local, &report))),
+                SessionOutcome::Report(report) => Outcome::Report(Box::new(shown_session(local, &report))),
                 SessionOutcome::Queue(Slice { items, next }) => {
                     let mut shown = Vec::new();
                     for queued in &items {
-                        shown.push(show_queued(&control.local, queued, PREVIEW_BYTES).await?);
+                        shown.push(show_queued(local, queued, PREVIEW_BYTES).await?);
                     }
                     Outcome::Queue(shown, next.map(|seq| seq.0))
                 }

@@ -1,14 +1,15 @@
 //! Subscriptions: list them, and subscribe or unsubscribe on behalf of a client.
 
-use super::Answer;
-use super::clients::find_client;
+use super::connections::find_client;
+use super::locate::Located;
+use super::selector;
 use super::sessions::{Op, Outcome, ambiguous, find_session, on_session, scan_range};
-use crate::calls::Call;
-use crate::locate::Located;
-use crate::queues::QueueKey;
-use crate::shards::Position;
-use crate::walk::{self, Found, Item, Over, PageRequest, Part};
-use crate::{Control, selector};
+use crate::Answer;
+use crate::calls::walk::{self, Found, Item, Over, PageRequest, Part};
+use crate::calls::{Call, Peers};
+use crate::local::Local;
+use crate::local::shards::Position;
+use crate::queues::{QueueKey, Queues};
 use bifro_api_types::clients::{ClientName, ClientQuery, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Paged;
@@ -27,22 +28,22 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-calls! { ListSubscriptions = "list_subscriptions", ChangeConnected = "change_subscription" }
+calls! { Local: ListSubscriptions = "list_subscriptions", ChangeConnected = "change_subscription" }
 
 pub async fn list_subscriptions(
-    control: Arc<Control>,
+    peers: Arc<Peers>,
     who: Principal,
     Paged(selector, paging): Paged<Selector>,
 ) -> Answer<Page<Subscription>> {
     let selector = selector::restrict(selector, &who)?;
     let call = |step| ListSubscriptions(selector.clone(), step);
-    walk::page(&control, ("subscriptions", Over::Both), selector.node.as_deref(), &paging, call).await
+    walk::page(&peers, ("subscriptions", Over::Both), selector.node.as_deref(), &paging, call).await
 }
 
-pub async fn subscribe(control: Arc<Control>, who: Principal, new: NewSubscription) -> Answer<Changed> {
+pub async fn subscribe(queues: Arc<Queues>, who: Principal, new: NewSubscription) -> Answer<Changed> {
     let NewSubscription { tenant, client_id, user, filter, qos: level } = new;
     let name = selector::resolve(ClientQuery { tenant, client_id, user }, &who)?;
-    let (settings, _) = control.local.policies.policy(&name.tenant);
+    let (settings, _) = queues.local.policies.policy(&name.tenant);
     let parsed = ParsedFilter::parse(&filter, &TopicLimits::of(&settings))
         .map_err(|error| Problem::invalid("filter", error.to_string()))?;
     if parsed.has_wildcard && !settings.wildcard_subscription_enabled
@@ -57,18 +58,18 @@ pub async fn subscribe(control: Arc<Control>, who: Principal, new: NewSubscripti
     // A session without its client would store the subscription, and never get a job.
     let names_queue = |worker: WorkerFilter<'_>| {
         let key = QueueKey { tenant: name.tenant.clone(), name: worker.queue.to_owned() };
-        worker.topics.is_some() || control.queues.catalog().get(&key).is_some()
+        worker.topics.is_some() || queues.catalog().get(&key).is_some()
     };
     if qos == Some(0) && WorkerFilter::parse(stored_form(&filter)).is_some_and(names_queue) {
         return Err(Problem::invalid("qos", if level == 0 { NEEDS_QOS_1 } else { NEEDS_MAXIMUM_QOS_1 }));
     }
-    change_subscription(&control, name, filter, qos).await
+    change_subscription(&queues.peers, name, filter, qos).await
 }
 
-pub async fn unsubscribe(control: Arc<Control>, who: Principal, query: SubscriptionQuery) -> Answer<Changed> {
+pub async fn unsubscribe(peers: Arc<Peers>, who: Principal, query: SubscriptionQuery) -> Answer<Changed> {
     let SubscriptionQuery { tenant, client_id, user, filter } = query;
     let name = selector::resolve(ClientQuery { tenant, client_id, user }, &who)?;
-    change_subscription(&control, name, filter, None).await
+    change_subscription(&peers, name, filter, None).await
 }
 
 impl Item for Subscription {
@@ -105,12 +106,12 @@ struct ListSubscriptions(Selector, PageRequest);
 impl Call for ListSubscriptions {
     type Answer = Found<Subscription>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Found<Subscription>, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Found<Subscription>> {
         let Self(selector, step) = self;
         let scan = selector::scan(&selector, step.from.at, step.limit, true);
         let only_if = |is_wanted: bool, all| if is_wanted { all } else { Vec::new() };
         let Part::Shard { shard, .. } = step.part else {
-            return Ok(step.collect(scan_range(&control.local, step.part, scan).await?, |session| {
+            return Ok(step.collect(scan_range(local, step.part, scan).await?, |session| {
                 let all = only_if(
                     selector::has_state(&selector, session.is_connected, session.queued),
                     session.subscriptions,
@@ -118,8 +119,8 @@ impl Call for ListSubscriptions {
                 (session.slot.index, listed(session.client, all, true, session.is_connected))
             }));
         };
-        control.local.shards.pace().await;
-        let slice = control.local.shards.clients(shard, scan, ClientAction::Report).await?;
+        local.shards.pace().await;
+        let slice = local.shards.clients(shard, scan, ClientAction::Report).await?;
         Ok(step.collect(slice, |report| {
             // Those of a persistent session are listed with its range.
             let all = only_if(
@@ -145,46 +146,39 @@ impl Call for ChangeConnected {
     const TIMEOUT: Duration = WORK_TIMEOUT;
     type Answer = Option<u8>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Option<u8>, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Option<u8>> {
         let (scan, mut found) = (selector::scan(&self.name.selector(), 0, SLICE_WORK, false), None);
         let note = |shard, report: ClientReport| found = Some((shard, report.slot));
-        control.local.shards.for_clients_at(self.at.as_deref(), scan, ClientAction::Report, note).await?;
+        local.shards.for_clients_at(self.at.as_deref(), scan, ClientAction::Report, note).await?;
         let Some((shard, slot)) = found else { return Ok(None) };
         let change = match self.qos {
             Some(level) => SubscriptionChange::Add(self.filter.into(), qos(level)?),
             None => SubscriptionChange::Remove(self.filter.into()),
         };
         let command = |reply| AdminCommand::Subscription(slot, change, reply);
-        let Reason(code) = control.local.shards.ask(shard, WORK_TIMEOUT, command).await?;
+        let Reason(code) = local.shards.ask(shard, WORK_TIMEOUT, command).await?;
         Ok(Some(code))
     }
 }
 
-async fn change_subscription(
-    control: &Arc<Control>,
-    name: ClientName,
-    filter: String,
-    qos: Option<u8>,
-) -> Answer<Changed> {
-    let (filter, located) = (stored_form(&filter).to_owned(), Located::find(control, &name).await);
+async fn change_subscription(peers: &Peers, name: ClientName, filter: String, qos: Option<u8>) -> Answer<Changed> {
+    let (filter, located) = (stored_form(&filter).to_owned(), Located::find(peers, &name).await);
     if name.user.is_none()
-        && let (Some(client), _) = find_client(control, &name, &located).await?
+        && let (Some(client), _) = find_client(peers, &name, &located).await?
     {
         let is_other = |session: Option<Session>| session.is_some_and(|session| session.user != client.user);
         // A client without a persistent session needs no leader.
-        if find_session(control, &name).await.map_or_else(|problem| !problem.is_temporary(), is_other) {
+        if find_session(peers, &name).await.map_or_else(|problem| !problem.is_temporary(), is_other) {
             return Err(ambiguous());
         }
     }
-    let (codes, unanswered) = located
-        .call(control, |at| ChangeConnected { name: name.clone(), filter: filter.clone(), qos, at })
-        .await
-        .split();
+    let (codes, unanswered) =
+        located.call(peers, |at| ChangeConnected { name: name.clone(), filter: filter.clone(), qos, at }).await.split();
     let none = Problem::not_found(format!("the client has no subscription to {filter:?}")).at("filter");
     let op = qos.map_or(Op::Unsubscribe { filter: filter.clone() }, |qos| Op::Subscribe { filter, qos });
     let code = match codes.flatten().next() {
         Some(code) => Reason(code),
-        None => match on_session(control, &name, op).await? {
+        None => match on_session(peers, &name, op).await? {
             Outcome::Changed(0) if qos.is_none() => Reason::NO_SUBSCRIPTION_EXISTED,
             Outcome::Changed(_) => Reason::SUCCESS,
             Outcome::Missing if unanswered.is_empty() => return Err(name.missing("client or persistent session")),

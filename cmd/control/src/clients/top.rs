@@ -1,28 +1,52 @@
 //! The busiest and the slowest clients.
 
-use super::Answer;
-use super::clients::shown_client;
-use crate::api_keys::Permissions;
-use crate::calls::Call;
-use crate::{Control, selector};
+use super::connections::shown_client;
+use super::selector;
+use crate::Answer;
+use crate::calls::{Call, Peers};
+use crate::keys::Permissions;
+use crate::local::Local;
+use bifro_access::turns::{FairTurns, Turn};
 use bifro_api_types::clients::{Measure, Rank, Ranked, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::check_limit;
 use bifro_api_types::{Page, Problem};
 use bifro_broker::{ClientAction, ClientReport};
 use bifro_core::admin::SLICE_WORK;
+use bifro_core::timing::api::TURN_WAIT_MAX;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The time over which a rate is measured.
 const WINDOW: Duration = Duration::from_secs(1);
+/// Rankings that a node makes at one time. Each holds a counter for each client.
+const RANKINGS_MAX: u64 = 8;
 
-calls! { Rank = "rank_clients" }
+calls! { Rankings: Rank = "rank_clients" }
 
-pub async fn rank_clients(control: Arc<Control>, who: Principal, asked: Rank) -> Answer<Page<Ranked>> {
+/// Limits the rankings of this node.
+pub(crate) struct Rankings {
+    local: Arc<Local>,
+    turns: FairTurns,
+}
+
+impl Rankings {
+    pub(crate) fn new(local: &Arc<Local>) -> Self {
+        Self { local: local.clone(), turns: FairTurns::capped(RANKINGS_MAX) }
+    }
+
+    async fn begin(&self, tenant: Option<&str>) -> Answer<Turn> {
+        let busy = |_| Problem::unavailable(format!("a node makes {RANKINGS_MAX} rankings at once: try again"));
+        tokio::time::timeout(TURN_WAIT_MAX / 2, self.turns.take(&tenant.unwrap_or_default().into(), 1))
+            .await
+            .map_err(busy)
+    }
+}
+
+pub async fn rank_clients(peers: Arc<Peers>, who: Principal, asked: Rank) -> Answer<Page<Ranked>> {
     let (tenant, limit) = (who.scope(asked.tenant)?, check_limit(asked.limit)?);
-    let (nodes, unanswered) = control.call_all(Rank { tenant, ..asked }).await.split();
+    let (nodes, unanswered) = peers.call_all(Rank { tenant, ..asked }).await.split();
     let mut items: Vec<_> = nodes.flatten().collect();
     bifro_core::sort::by_key(&mut items, |ranked| std::cmp::Reverse(ranked.value));
     items.truncate(limit);
@@ -43,14 +67,14 @@ impl Call for Rank {
     const TIMEOUT: Duration = Duration::from_secs(10);
     type Answer = Vec<Ranked>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Vec<Ranked>, Problem> {
-        let _turn = control.costly.begin_ranking(self.tenant.as_deref()).await?;
+    async fn run(self, rankings: &Arc<Rankings>) -> Answer<Vec<Ranked>> {
+        let _turn = rankings.begin(self.tenant.as_deref()).await?;
         let (by, limit) = (self.by.unwrap_or_default(), check_limit(self.limit)?);
         let scan = selector::scan(&Selector { tenant: self.tenant, ..Selector::default() }, 0, SLICE_WORK, false);
         let (mut before, mut seconds, began) = (HashMap::new(), 1.0, Instant::now());
         if by != Measure::Backlog {
             let note = |shard, report: ClientReport| _ = before.insert((shard, report.slot), measure(by, &report));
-            control.local.shards.for_each_client(scan.clone(), ClientAction::Report, note).await?;
+            rankings.local.shards.for_each_client(scan.clone(), ClientAction::Report, note).await?;
             tokio::time::sleep(WINDOW.saturating_sub(began.elapsed())).await;
             seconds = began.elapsed().as_secs_f64();
         }
@@ -64,11 +88,14 @@ impl Call for Rank {
                 top.pop_first();
             }
         };
-        control.local.shards.for_each_client(scan, ClientAction::Report, rank).await?;
+        rankings.local.shards.for_each_client(scan, ClientAction::Report, rank).await?;
         let per_second = |value: u64| (value as f64 / seconds).ceil() as u64;
         Ok(top
             .into_iter()
-            .map(|((value, ..), report)| Ranked { value: per_second(value), client: shown_client(control, report) })
+            .map(|((value, ..), report)| Ranked {
+                value: per_second(value),
+                client: shown_client(&rankings.local, report),
+            })
             .collect())
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! A drain is checked under an [intent](super::intents), so one that is refused has no effect.
 
+use super::Maintenance;
 use super::intents::{Intend, Intent, Leaving, decide};
 use super::nodes::{find, refuse_unless_working};
 use super::stop::keep_majorities;
-use crate::calls::Call;
+use crate::Answer;
+use crate::calls::{Call, Peers};
 use crate::cells::{ClusterCell, traffic};
-use crate::{Control, queues};
+use crate::queues;
 use bifro_api_types::Problem;
 use bifro_cluster::{Handle, View};
 use bifro_core::ids::NodeId;
@@ -19,32 +21,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-calls! { Drain = "drain_node" }
+calls! { Maintenance: Drain = "drain_node" }
 
-pub async fn start(control: &Arc<Control>, node: &str) -> Result<String, Problem> {
-    let (handle, id) = find_running(&control.state().cluster, node, |id| {
+pub(super) async fn start(peers: &Peers, node: &str) -> Answer<String> {
+    let (handle, id) = find_running(&peers.local.state.cluster, node, |id| {
         format!("`bifroctl node remove {id}` lets others take its place")
     })?;
     refuse_unless_working(&handle, id)?;
-    decide(control, Drain { node: id.to_string() }).await
+    decide(peers, Drain { node: id.to_string() }).await
 }
 
-pub async fn cancel(control: &Arc<Control>, node: &str) -> Result<String, Problem> {
-    let (handle, id) = find_running(&control.state().cluster, node, |_| "start it, and then undrain it".to_owned())?;
+pub(super) async fn cancel(peers: &Peers, node: &str) -> Answer<String> {
+    let (handle, id) = find_running(&peers.local.state.cluster, node, |_| "start it, and then undrain it".to_owned())?;
     // A reservation that this misses ends by itself.
-    let _ = Intend::CancelStops.send(control, id).await;
+    let _ = Intend::CancelStops.send(peers, id).await;
     let was_draining = command(&handle, id, AdminCommand::ReportLoad).await?.is_draining;
     command(&handle, id, AdminCommand::Drain(false)).await?;
     Ok(format!("{id} {}", if was_draining { "is back in service" } else { "was not draining" }))
 }
 
-fn find_running(cell: &ClusterCell, node: &str, advice: fn(NodeId) -> String) -> Result<(Handle, NodeId), Problem> {
+fn find_running(cell: &ClusterCell, node: &str, advice: fn(NodeId) -> String) -> Answer<(Handle, NodeId)> {
     let (handle, id, status) = find(cell, node)?;
     let stopped = || Problem::conflict(format!("{id} is not running: {}", advice(id)));
     status.is_none_or(Status::is_present).then_some((handle, id)).ok_or_else(stopped)
 }
 
-async fn command(handle: &Handle, id: NodeId, command: AdminCommand) -> Result<Load, Problem> {
+async fn command(handle: &Handle, id: NodeId, command: AdminCommand) -> Answer<Load> {
     let silent =
         || Problem::unavailable(format!("{id} has not answered: `bifroctl cluster` shows whether it is draining"));
     handle.command(id, command).await.map(|answer| answer.load).ok_or_else(silent)
@@ -60,14 +62,14 @@ impl Call for Drain {
     const TIMEOUT: Duration = Duration::from_secs(8);
     type Answer = String;
 
-    async fn run(self, control: &Arc<Control>) -> Result<String, Problem> {
-        let _turn = control.intents.turn.lock().await;
-        let (handle, id, _) = find(&control.state().cluster, &self.node)?;
+    async fn run(self, maintenance: &Arc<Maintenance>) -> Answer<String> {
+        let _turn = maintenance.intents.turn.lock().await;
+        let (handle, id, _) = find(&maintenance.local.state.cluster, &self.node)?;
         let (request, view) = (queues::random(), handle.view.get());
-        let started = check_and_start(control, &handle, id, request).await;
+        let started = check_and_start(&maintenance.peers, &handle, id, request).await;
         // A node that has not answered may still obey, so its intent is left to expire.
         if !started.as_ref().is_err_and(Problem::is_temporary) {
-            let _ = Intend::Withdraw(request).send(control, id).await;
+            let _ = Intend::Withdraw(request).send(&maintenance.peers, id).await;
         }
         let (Load { replicas, connections, .. }, staying) = started?;
         let wanted = traffic(&view.records).places.values().filter_map(|place| place.replicas).max();
@@ -87,17 +89,17 @@ impl Call for Drain {
 
 /// Returns the load of the node, and those of the nodes without an intent.
 async fn check_and_start(
-    control: &Arc<Control>,
+    peers: &Peers,
     handle: &Handle,
     id: NodeId,
     request: u64,
-) -> Result<(Load, BTreeMap<NodeId, Load>), Problem> {
+) -> Answer<(Load, BTreeMap<NodeId, Load>)> {
     // A frozen node would obey the command whenever it wakes.
     let silent = || Problem::unavailable(format!("{id} does not answer, so its drain was not started: try again"));
-    if Intend::Add(request, Intent::Drain).send(control, id).await.is_err() {
+    if Intend::Add(request, Intent::Drain).send(peers, id).await.is_err() {
         return Err(silent());
     }
-    let leaving = Leaving::ask(control).await;
+    let leaving = Leaving::ask(peers).await;
     // Gossip may not have told of earlier drains yet, so the nodes are asked.
     let (mut loads, view) = (handle.loads().await, handle.view.get());
     let before = loads.remove(&id).ok_or_else(silent)?;
@@ -106,7 +108,7 @@ async fn check_and_start(
         refuse_last(&view, id, &loads)?;
         let stopping: BTreeSet<_> = leaving.stopping().filter(|&node| node != id).collect();
         if let Some(other) = stopping.first().filter(|_| before.replicas > 0) {
-            keep_majorities(control, &stopping, &leaving).await.map_err(|Problem { detail, .. }| {
+            keep_majorities(peers, &stopping, &leaving).await.map_err(|Problem { detail, .. }| {
                 Problem::conflict(format!("{other} is about to stop, so drain {id} when it is back: {detail}"))
             })?;
         }
@@ -126,7 +128,7 @@ fn others_with(view: &View, id: NodeId, role: Roles, loads: &BTreeMap<NodeId, Lo
 }
 
 /// Refuses to drain the last node that stores sessions, accepts clients, or keeps retained messages.
-fn refuse_last(view: &View, id: NodeId, loads: &BTreeMap<NodeId, Load>) -> Result<(), Problem> {
+fn refuse_last(view: &View, id: NodeId, loads: &BTreeMap<NodeId, Load>) -> Answer<()> {
     let duties = [
         (Roles::INBOX, "replicas of persistent sessions"),
         (Roles::MQTT, "clients"),

@@ -6,10 +6,12 @@
 //!
 //! Both requests could be refused. To avoid that, one node normally [decides](decide) on all, one after the other.
 
-use crate::calls::Call;
+use super::Maintenance;
+use crate::Answer;
+use crate::calls::{Call, Peers};
 use crate::cells::Phase;
-use crate::tasks::join_all;
-use crate::{Control, lock};
+use crate::local::tasks::join_all;
+use bifro_access::lock;
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
 use bifro_core::timing::api::DRAIN_STARTED_WITHIN;
@@ -18,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-calls! { Intend = "intend" }
+calls! { Maintenance: Intend = "intend" }
 
 /// How long a stop stays reserved. A forgotten reservation blocks other maintenance for so long.
 pub(super) const STOP_RESERVED_FOR: Duration = Duration::from_secs(300);
@@ -33,7 +35,7 @@ pub(super) enum Intent {
 
 /// The intents for this node.
 #[derive(Debug, Default)]
-pub(crate) struct Intents {
+pub(super) struct Intents {
     /// Each with its end, by the random number of its request.
     open: Mutex<BTreeMap<u64, (Intent, Instant)>>,
     /// Held while this node decides on a request.
@@ -72,29 +74,30 @@ impl Call for Intend {
     const IS_SERVED_EARLY: bool = true;
     type Answer = Option<Intent>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Option<Intent>, Problem> {
-        let stop = matches!(control.state().readiness.phase(), Phase::Draining).then_some(Intent::Stop);
-        let drain = control.state().cluster.view().filter(|view| view.me.duties.is_draining).map(|_| Intent::Drain);
-        Ok(control.intents.apply(Instant::now(), self).max(stop).max(drain))
+    async fn run(self, maintenance: &Arc<Maintenance>) -> Answer<Option<Intent>> {
+        let stop = matches!(maintenance.local.state.readiness.phase(), Phase::Draining).then_some(Intent::Stop);
+        let drain =
+            maintenance.local.state.cluster.view().filter(|view| view.me.duties.is_draining).map(|_| Intent::Drain);
+        Ok(maintenance.intents.apply(Instant::now(), self).max(stop).max(drain))
     }
 }
 
 impl Intend {
-    pub(super) async fn send(self, control: &Arc<Control>, to: NodeId) -> Result<(), Problem> {
-        let member = control.peers.members_in_any_state().0.into_iter().find(|member| member.id == to);
+    pub(super) async fn send(self, peers: &Peers, to: NodeId) -> Answer<()> {
+        let member = peers.members_in_any_state().0.into_iter().find(|member| member.id == to);
         let member = member.ok_or_else(|| Problem::unavailable(format!("{to} is not running, or does not work")))?;
-        control.call(&member, self).await.map(drop)
+        peers.call(&member, self).await.map(drop)
     }
 }
 
 /// What the live nodes say of their intents.
-pub(super) struct Leaving(BTreeMap<NodeId, Result<Option<Intent>, Problem>>);
+pub(super) struct Leaving(BTreeMap<NodeId, Answer<Option<Intent>>>);
 
 impl Leaving {
-    pub(super) async fn ask(control: &Arc<Control>) -> Self {
+    pub(super) async fn ask(peers: &Peers) -> Self {
         let mut asked = Vec::new();
-        for member in control.peers.members_in_any_state().0 {
-            asked.push(async move { (member.id, control.call(&member, Intend::Read).await) });
+        for member in peers.members_in_any_state().0 {
+            asked.push(async move { (member.id, peers.call(&member, Intend::Read).await) });
         }
         Self(join_all(asked).await.into_iter().collect())
     }
@@ -116,17 +119,17 @@ impl Leaving {
 }
 
 /// Runs a request on the answering node with the lowest id, or else here.
-pub(super) async fn decide<C: Call>(control: &Arc<Control>, request: C) -> Result<C::Answer, Problem> {
-    let answering = super::joined(&control.state().cluster)?.loads().await;
-    let decider = control.peers.members().0.into_iter().find(|member| answering.contains_key(&member.id));
+pub(super) async fn decide<C: Call>(peers: &Peers, request: C) -> Answer<C::Answer> {
+    let answering = super::joined(&peers.local.state.cluster)?.loads().await;
+    let decider = peers.members().0.into_iter().find(|member| answering.contains_key(&member.id));
     if let Some(decider) = decider.filter(|decider| decider.remote.is_some()) {
-        match control.call(&decider, request.clone()).await {
+        match peers.call(&decider, request.clone()).await {
             // It may be starting.
             Err(problem) if problem.is_temporary() => {}
             decided => return decided,
         }
     }
-    request.run(control).await
+    peers.call_here(request).await
 }
 
 #[cfg(test)]

@@ -1,25 +1,33 @@
 //! Lists the listeners of a node.
 
-use crate::Control;
-use crate::calls::Call;
-use bifro_api_types::Problem;
+use crate::Answer;
+use crate::calls::{Call, Peers};
+use crate::local::Local;
+use bifro_api_types::Page;
 use bifro_api_types::cluster::Listener;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Nothing;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-calls! { ListListeners = "list_listeners" }
+calls! { Local: ListListeners = "list_listeners" }
+
+pub async fn list_listeners(peers: Arc<Peers>, _: Principal, _: Nothing) -> Answer<Page<Listener>> {
+    let (nodes, unanswered) = peers.call_all(ListListeners {}).await.split();
+    Ok(Page { items: nodes.flatten().collect(), next_cursor: None, unanswered })
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListListeners {}
+struct ListListeners {}
 
 impl Call for ListListeners {
     type Answer = Vec<Listener>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Vec<Listener>, Problem> {
-        let listeners = control.local.listeners().iter().cloned();
+    async fn run(self, local: &Arc<Local>) -> Answer<Vec<Listener>> {
+        let listeners = local.listeners().iter().cloned();
         Ok(listeners
             .map(|(protocol, address)| Listener {
-                node: control.local.node().to_string(),
+                node: local.node().to_string(),
                 protocol: protocol.to_owned(),
                 address,
             })

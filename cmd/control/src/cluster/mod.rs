@@ -1,22 +1,54 @@
-//! What operators can see of the cluster and do to it. Both `/api/v1` and the older routes call these functions. A
-//! command returns a sentence for people.
+//! What operators can see of the cluster and do to it. A command returns a sentence for people.
 
-pub mod drain;
-pub(super) mod intents;
-pub(super) mod moving;
-pub mod nodes;
-pub mod ranges;
+mod drain;
+mod intents;
+pub mod listeners;
+mod moving;
+mod nodes;
+pub mod operations;
+mod ranges;
 pub mod rebalance;
-pub mod recovery;
-pub mod stop;
+mod recovery;
+pub mod status;
+mod stop;
 mod survival;
-pub mod traffic;
-pub mod upgrade;
+mod traffic;
+mod upgrade;
 
+use self::intents::Intents;
+use crate::Answer;
+use crate::calls::{self, Peers, Served};
 use crate::cells::ClusterCell;
+use crate::local::Local;
 use bifro_api_types::Problem;
 use bifro_cluster::Handle;
+use std::sync::Arc;
 
-fn joined(cell: &ClusterCell) -> Result<&Handle, Problem> {
+/// Decides on drains and stops.
+pub(crate) struct Maintenance {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+
+    intents: Intents,
+}
+
+impl Maintenance {
+    pub(crate) fn new(peers: &Arc<Peers>) -> Self {
+        Self { local: peers.local.clone(), peers: peers.clone(), intents: Intents::default() }
+    }
+}
+
+pub(crate) fn calls(maintenance: &Arc<Maintenance>) -> Vec<Served> {
+    calls::joined([
+        drain::calls(maintenance),
+        intents::calls(maintenance),
+        listeners::calls(&maintenance.local),
+        moving::calls(&maintenance.local),
+        stop::calls(maintenance),
+        upgrade::calls(&maintenance.peers),
+    ])
+}
+
+fn joined(cell: &ClusterCell) -> Answer<&Handle> {
     cell.handle().ok_or_else(|| Problem::conflict("this node is alone: its configuration has no [cluster]"))
 }

@@ -1,8 +1,8 @@
 //! The replicas that are being made, and how long that takes.
 
-use crate::Control;
-use crate::calls::Call;
-use bifro_api_types::Problem;
+use crate::Answer;
+use crate::calls::{Call, Peers};
+use crate::local::Local;
 use bifro_api_types::ranges::{Moving, RangePage, RangesPage};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The records of a session without its messages, roughly.
 const SESSION_BYTES: u64 = 256;
 
-calls! { ReportMoves = "report_moves" }
+calls! { Local: ReportMoves = "report_moves" }
 
 /// Asks a leader how far its snapshots are.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,8 +30,8 @@ impl Call for ReportMoves {
     const TIMEOUT: Duration = Duration::from_secs(1);
     type Answer = Progress;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Progress, Problem> {
-        let storage = control.state().storage.get();
+    async fn run(self, local: &Arc<Local>) -> Answer<Progress> {
+        let storage = local.state.storage.get();
         Ok(storage.map_or_default(|cells| Progress {
             sent_bytes: cells.moving_sent_bytes(),
             bytes_per_s: cells.move_limit(),
@@ -39,12 +39,12 @@ impl Call for ReportMoves {
     }
 }
 
-pub(super) async fn of(control: &Arc<Control>, page: &RangesPage) -> Option<Moving> {
+pub(super) async fn of(peers: &Peers, page: &RangesPage) -> Option<Moving> {
     let sends =
         |id: String| page.ranges.iter().any(|range| !range.learners.is_empty() && range.leader.as_ref() == Some(&id));
-    let leaders = control.call_some(|id| sends(id.to_string()).then_some(ReportMoves {})).await;
+    let leaders = peers.call_some(|id| sends(id.to_string()).then_some(ReportMoves {})).await;
     let progress = leaders.answers.into_iter().map(|(leader, progress)| (leader.id.to_string(), progress)).collect();
-    let live: Vec<_> = control.peers.members().0.iter().map(|member| member.id.to_string()).collect();
+    let live: Vec<_> = peers.members().0.iter().map(|member| member.id.to_string()).collect();
     estimate(page, &live, &progress)
 }
 

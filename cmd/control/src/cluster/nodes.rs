@@ -2,15 +2,14 @@
 
 use super::joined;
 use super::ranges::gather;
-use crate::cells::{AdminState, ClusterCell, traffic};
+use crate::cells::nodes::page;
+use crate::cells::{AdminState, ClusterCell};
 use bifro_api_types::Problem;
-use bifro_api_types::cluster::{ClusterPage, LoadPage, NodePage};
+use bifro_api_types::cluster::{ClusterPage, LoadPage};
 use bifro_cluster::Handle;
 use bifro_core::ids::NodeId;
 use bifro_core::ranges::ReplicaReport;
-use bifro_core::traffic::Place;
-use bifro_health::Verdict;
-use bifro_swim::{AdminCommand, Announcement, Answer, Health, Load, Member, Peer, Status};
+use bifro_swim::{AdminCommand, Answer, Load, Status};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,98 +18,23 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ELECTION: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// This node's view of the cluster.
-pub fn page(cell: &ClusterCell) -> ClusterPage {
-    page_of(cell, &BTreeMap::new())
-}
-
-/// The same with the load of each node that answers.
-pub async fn with_loads(cell: &ClusterCell) -> ClusterPage {
-    let Some(handle) = cell.handle() else { return page(cell) };
-    page_of(cell, &handle.loads().await)
-}
-
-fn page_of(cell: &ClusterCell, loads: &BTreeMap<NodeId, Load>) -> ClusterPage {
-    let Some(handle) = cell.handle() else { return ClusterPage { cluster: None, local: None, nodes: Vec::new() } };
-    let view = handle.view.get();
-    let places = traffic(&view.records).places;
-    let placed = |id, page| {
-        let Place { zone, host, .. } = places.get(&id).cloned().unwrap_or_default();
-        NodePage { zone: zone.map(String::from), host: host.map(String::from), ..page }
+/// This node's view of the cluster, with the load of each node that answers.
+pub(super) async fn with_loads(cell: &ClusterCell) -> ClusterPage {
+    let loads = match cell.handle() {
+        Some(handle) => handle.loads().await,
+        None => BTreeMap::new(),
     };
-    let known = |node: &Announcement, status| {
-        placed(node.id, NodePage { load: loads.get(&node.id).map(load), ..row(node, status) })
-    };
-    let running = |node: &Announcement, status| judged(known(node, status), node, view.verdicts.of(node.id));
-    let member = |member: &Member| match (member.status, &member.announcement) {
-        (Status::Alive, node) => running(node, "alive"),
-        (Status::Suspect, node) => running(node, "suspect"),
-        (Status::Dead, node) => known(node, if member.evicted { "evicted" } else { "dead" }),
-        (Status::Left, node) => known(node, "left"),
-        // Its announcement only bars it, and tells nothing of the node.
-        (Status::Removed, &Announcement { id, address, .. }) if member.is_expelled() => {
-            unknown(&Peer { id, address }, "lost")
-        }
-        (Status::Removed, node) => row(node, "removed"),
-    };
-    let unseen = view.unseen.iter().map(|peer| placed(peer.id, unknown(peer, "unseen")));
-    let mut nodes: Vec<_> = view.members.iter().map(member).chain(unseen).chain([running(&view.me, "alive")]).collect();
-    bifro_core::sort::by(&mut nodes, |one, other| one.id.cmp(&other.id));
-    ClusterPage { cluster: view.cluster.map(|cluster| cluster.to_string()), local: Some(view.me.id.to_string()), nodes }
+    page(cell, &loads.iter().map(|(&id, it)| (id, load(it))).collect())
 }
 
 const fn load(&Load { connections, replicas, led, listeners, retained, .. }: &Load) -> LoadPage {
     LoadPage { connections, replicas, led, listeners, retained }
 }
 
-fn row(announcement: &Announcement, status: &str) -> NodePage {
-    let health = match announcement.health {
-        Health::Well => "well",
-        Health::Impaired => "impaired",
-    };
-    NodePage {
-        health: health.to_owned(),
-        starts: announcement.incarnation.start,
-        shards: announcement.shards,
-        roles: announcement.duties.roles.names().map(str::to_owned).collect(),
-        draining: announcement.duties.is_draining,
-        ..unknown(&Peer { id: announcement.id, address: announcement.address }, status)
-    }
-}
-
-fn judged(page: NodePage, node: &Announcement, verdict: Verdict) -> NodePage {
-    NodePage {
-        health: if verdict.cause.is_some() { "impaired".to_owned() } else { page.health },
-        state: Some(verdict.state.name().to_owned()),
-        cause: verdict.cause.map(|cause| cause.name().to_owned()),
-        detail: verdict.explain(node),
-        ..page
-    }
-}
-
 /// A node that does not work cannot hand anything over, so its drain would never end.
 pub(super) fn refuse_unless_working(handle: &Handle, id: NodeId) -> Result<(), Problem> {
     let advice = format!("{id} is joining or shut out: repair it, or stop it and run `bifroctl node remove {id}`");
     handle.view.get().verdicts.of(id).state.works().ok_or_else(|| Problem::conflict(advice))
-}
-
-fn unknown(peer: &Peer, status: &str) -> NodePage {
-    NodePage {
-        id: peer.id.to_string(),
-        address: peer.address.to_string(),
-        status: status.to_owned(),
-        health: "unknown".to_owned(),
-        state: None,
-        cause: None,
-        detail: None,
-        starts: 0,
-        shards: 0,
-        roles: Vec::new(),
-        draining: false,
-        zone: None,
-        host: None,
-        load: None,
-    }
 }
 
 pub(super) fn parse(node: &str) -> Result<NodeId, Problem> {
@@ -135,7 +59,7 @@ pub(super) fn find(cell: &ClusterCell, node: &str) -> Result<(Handle, NodeId, Op
 
 /// Removes a dead or drained node so that others replace it. A drained node is stopped first. Ranges without a leader
 /// block the removal of a dead node, because its replicas can be rebuilt only from a majority.
-pub async fn remove(state: &AdminState, node: &str) -> Result<String, Problem> {
+pub(super) async fn remove(state: &AdminState, node: &str) -> Result<String, Problem> {
     let (handle, id, status) = find(&state.cluster, node)?;
     let status = status.ok_or_else(|| Problem::conflict(format!("{id} is this node: ask another one, with --url")))?;
     if status.is_present() {
@@ -155,7 +79,7 @@ pub async fn remove(state: &AdminState, node: &str) -> Result<String, Problem> {
 /// Removes a node whose disk is lost, even if no other copy of its data exists. It is never admitted again.
 ///
 /// This node may have started later, and know the other only from its ranges. Any other id needs `is_forced`.
-pub async fn remove_lost(state: &AdminState, node: &str, is_forced: bool) -> Result<String, Problem> {
+pub(super) async fn remove_lost(state: &AdminState, node: &str, is_forced: bool) -> Result<String, Problem> {
     let (id, handle) = (parse(node)?, joined(&state.cluster)?);
     match find(&state.cluster, node).map(|(.., status)| status) {
         Ok(None) => return Err(Problem::conflict(format!("{id} is this node: it is not lost"))),

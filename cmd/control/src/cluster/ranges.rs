@@ -1,9 +1,12 @@
 //! What all nodes report about their replicas, and commands to a range.
 
+use super::intents::Leaving;
 use super::nodes::find;
 use super::{moving, survival, upgrade};
-use crate::Control;
+use crate::Answer;
+use crate::calls::{Peers, detours};
 use crate::cells::AdminState;
+use crate::history::History;
 use crate::history::recorder::leaderless;
 use bifro_api_types::Problem;
 use bifro_api_types::ranges::{BEHIND, RangePage, RangesPage, ReplicaPage};
@@ -13,8 +16,8 @@ use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
 use bifro_core::timing::ELECTION_TIMEOUT;
 use bifro_core::timing::api::TRANSFER_TIMEOUT;
 use bifro_swim::{AdminCommand, Status};
+use futures_util::future::join4;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -29,15 +32,16 @@ pub(super) struct Reports {
 }
 
 /// All ranges.
-pub async fn page(control: &Arc<Control>) -> RangesPage {
-    let (leaving, apart) = (super::intents::Leaving::ask(control), crate::detours::apart(control));
+pub(super) async fn page(history: &History) -> RangesPage {
+    let peers = &history.peers;
     let (page, leaving, apart, upgrade) =
-        futures_util::future::join4(reported(control), leaving, apart, upgrade::status(control)).await;
-    let view = control.state().cluster.view().filter(|view| view.cluster.is_some());
+        join4(reported(peers), Leaving::ask(peers), detours::apart(peers), upgrade::status(peers)).await;
+    let page = RangesPage { leaderless: leaderless(history), ..page };
+    let view = peers.local.state.cluster.view().filter(|view| view.cluster.is_some());
     let survives = view.map(|view| survival::of(&page, &survival::zones(&view)));
     RangesPage {
         survives,
-        moving: moving::of(control, &page).await,
+        moving: moving::of(peers, &page).await,
         leaving: leaving.announced(),
         apart,
         upgrade,
@@ -46,13 +50,13 @@ pub async fn page(control: &Arc<Control>) -> RangesPage {
 }
 
 /// The ranges as their replicas report them, without any judgement.
-pub(super) async fn reported(control: &Arc<Control>) -> RangesPage {
-    let Reports { replicas, silent } = gather(control.state()).await;
+pub(super) async fn reported(peers: &Peers) -> RangesPage {
+    let Reports { replicas, silent } = gather(&peers.local.state).await;
     let (ranges, silent) = (pages(replicas), silent.iter().map(ToString::to_string).collect());
     RangesPage {
         ranges,
         silent,
-        leaderless: leaderless(&control.local, &control.history),
+        leaderless: None,
         survives: None,
         moving: None,
         leaving: Vec::new(),
@@ -189,13 +193,13 @@ fn health(best: &ReplicaReport, replicas: &[ReplicaReport]) -> String {
 }
 
 /// Parses a range name from a URL path.
-pub(super) fn named(range: &str) -> Result<RangeId, Problem> {
+pub(super) fn named(range: &str) -> Answer<RangeId> {
     let wrong = format!("{range} is not a range: `bifroctl range list` shows them");
     range.parse().map_err(|_| Problem::malformed(wrong))
 }
 
 /// Makes another voter the leader of a range.
-pub async fn transfer_leadership(state: &AdminState, range: &str, node: &str) -> Result<String, Problem> {
+pub(super) async fn transfer_leadership(state: &AdminState, range: &str, node: &str) -> Answer<String> {
     let range = named(range)?;
     let (handle, to, status) = find(&state.cluster, node)?;
     if !status.is_none_or(Status::is_present) {
@@ -221,7 +225,7 @@ pub async fn transfer_leadership(state: &AdminState, range: &str, node: &str) ->
     )))
 }
 
-async fn leader_of(state: &AdminState, range: RangeId) -> Result<NodeId, Problem> {
+async fn leader_of(state: &AdminState, range: RangeId) -> Answer<NodeId> {
     let Reports { mut replicas, .. } = gather(state).await;
     replicas.retain(|one| one.range == range);
     match best(&replicas) {
@@ -232,7 +236,7 @@ async fn leader_of(state: &AdminState, range: RangeId) -> Result<NodeId, Problem
 }
 
 /// Sends a command to a node. A refusal or a missing answer becomes the error.
-pub(super) async fn send_command(handle: &Handle, node: NodeId, command: RangeCommand) -> Result<RangeAnswer, Problem> {
+pub(super) async fn send_command(handle: &Handle, node: NodeId, command: RangeCommand) -> Answer<RangeAnswer> {
     let answer = handle.command(node, AdminCommand::Ranges(command)).await;
     let silent = || Problem::unavailable(format!("{node} has not answered: try again"));
     let answer = answer.ok_or_else(silent)?.ranges;

@@ -7,6 +7,7 @@
 //! Damaged replicas cannot elect a leader either, but their nodes stay in the cluster.
 
 use super::ranges::{Reports, best, gather, is_refilling, named, send_command};
+use crate::Answer;
 use crate::cells::AdminState;
 use bifro_api_types::Problem;
 use bifro_cluster::{Handle, View};
@@ -43,7 +44,7 @@ enum Obstacle {
 }
 
 /// Recovers one range, or all that need it.
-pub async fn recover(state: &AdminState, range: &str) -> Result<String, Problem> {
+pub(super) async fn recover(state: &AdminState, range: &str) -> Answer<String> {
     let wanted = if range == ALL { None } else { Some(named(range)?) };
     let alone = || Problem::conflict("this node is alone: its ranges have no other replicas".to_owned());
     let handle = state.cluster.handle().ok_or_else(alone)?;
@@ -84,7 +85,7 @@ fn plan(
     replicas: Vec<ReplicaReport>,
     unled: &[RangeId],
     view: &View,
-) -> Result<Vec<Recovery>, Problem> {
+) -> Answer<Vec<Recovery>> {
     let mut ranges: BTreeMap<RangeId, Vec<ReplicaReport>> = unled.iter().map(|range| (*range, Vec::new())).collect();
     for report in replicas {
         ranges.entry(report.range).or_default().push(report);
@@ -171,7 +172,7 @@ fn restart_empty(range: RangeId, view: &View) -> Result<Recovery, Obstacle> {
 }
 
 /// Waits until all recovered ranges are served again.
-async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recovery]) -> Result<(), Problem> {
+async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recovery]) -> Answer<()> {
     let start = tokio::time::Instant::now();
     loop {
         let Reports { replicas, .. } = gather(state).await;

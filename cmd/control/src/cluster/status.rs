@@ -1,21 +1,23 @@
 //! Collects all that tells whether something is wrong. It costs one call to each node, and reads only counters: no
 //! shard is asked.
 
-use super::Answer;
+use super::rebalance;
+use crate::Answer;
 use crate::calls::Call;
-use crate::cluster::{nodes, rebalance};
-use crate::figures::Count;
-use crate::history::recorder;
+use crate::cells::nodes;
+use crate::history::{History, recorder};
 use crate::local::Local;
-use crate::{Control, PartitionStatus, backlogs};
+use crate::queues::status::Status as PartitionStatus;
+use crate::tenants::backlogs::{self, Backlogs};
+use crate::tenants::figures::Count;
 use bifro_access::lock;
+use bifro_api_types::Timestamp;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Nothing;
 use bifro_api_types::status::{
     ClusterStatus, FillingSession, NodeFigures, QuotaUse, Reconnecting, RefusalCount, Status, TroubledQueue,
 };
 use bifro_api_types::tenants::Figures;
-use bifro_api_types::{Problem, Timestamp};
 use bifro_core::settings::Resource;
 use bifro_events::clock;
 use serde::{Deserialize, Serialize};
@@ -33,7 +35,20 @@ const QUEUES_MAX: usize = 20;
 /// Connections in a series, over all nodes, from which a client is listed.
 const RECONNECTS_MIN: u64 = 5;
 
-calls! { Examine = "examine" }
+calls! { Examiner: Examine = "examine" }
+
+/// The sources of this node's part of the status.
+pub(crate) struct Examiner {
+    local: Arc<Local>,
+    history: Arc<History>,
+    backlogs: Arc<Backlogs>,
+}
+
+impl Examiner {
+    pub(crate) fn new(history: &Arc<History>, backlogs: &Arc<Backlogs>) -> Self {
+        Self { local: history.local.clone(), history: history.clone(), backlogs: backlogs.clone() }
+    }
+}
 
 /// Keeps the fullest quotas, each once.
 fn keep_fullest(quotas: &mut Vec<QuotaUse>) {
@@ -47,7 +62,7 @@ fn keep_fullest(quotas: &mut Vec<QuotaUse>) {
 fn sum_over_cluster(local: &Local, quotas: &mut [QuotaUse]) {
     bifro_core::sort::by(quotas, |one, other| (&one.tenant, &one.key).cmp(&(&other.tenant, &other.key)));
     for nodes in quotas.chunk_by_mut(|one, other| (&one.tenant, &one.key) == (&other.tenant, &other.key)) {
-        if nodes.len() > 1 && crate::figures::summed_quotas(local, &nodes[0].tenant).contains(&nodes[0].key) {
+        if nodes.len() > 1 && crate::tenants::figures::summed_quotas(local, &nodes[0].tenant).contains(&nodes[0].key) {
             (nodes[0].used, nodes[0].node) = (nodes.iter().map(|node| node.used).sum(), "all".to_owned());
         }
     }
@@ -77,15 +92,12 @@ struct Examined {
     figures: NodeFigures,
     quotas: Vec<QuotaUse>,
     reconnecting: Vec<Reconnecting>,
-    #[serde(default)]
     queues: Vec<TroubledQueue>,
     #[serde(default)]
     sessions: Vec<FillingSession>,
     refusals: BTreeMap<String, RefusalCount>,
     changed_at: Option<Timestamp>,
-    #[serde(default)]
     is_reload_refused: bool,
-    #[serde(default)]
     is_distant: bool,
 }
 
@@ -93,25 +105,26 @@ impl Call for Examine {
     const TIMEOUT: Duration = INTERVAL;
     type Answer = Examined;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Examined, Problem> {
-        let (tenant, node, at) = (self.tenant.as_deref(), control.local.node().to_string(), clock::now());
-        let counted = Count { tenants: self.tenant.iter().cloned().collect() }.run(control).await?;
+    async fn run(self, examiner: &Arc<Examiner>) -> Answer<Examined> {
+        let (tenant, node, at) = (self.tenant.as_deref(), examiner.local.node().to_string(), clock::now());
+        let counted =
+            examiner.history.peers.call_here(Count { tenants: self.tenant.iter().cloned().collect() }).await?;
         let (figures, totals) = counted.in_scope();
         let (connects, dropped) = totals.map(|totals| (totals.connects, totals.dropped)).unzip();
-        let mut reconnecting = control.local.reporter.reconnects.list(tenant, at);
+        let mut reconnecting = examiner.local.reporter.reconnects.list(tenant, at);
         keep_most_restless(&mut reconnecting);
-        let (quotas, refusals) =
-            (quotas_in_use(&control.local, tenant), recorder::recent_refusals(&control.local, &control.history));
-        let mut queues = Vec::from_iter(control.partitions().iter().filter_map(PartitionStatus::trouble));
+        let (quotas, refusals) = (quotas_in_use(&examiner.local, tenant), recorder::recent_refusals(&examiner.history));
+        let mut queues =
+            Vec::from_iter(examiner.backlogs.queues.statuses().iter().filter_map(PartitionStatus::trouble));
         queues.retain(|queue| tenant.is_none_or(|only| only == queue.tenant));
         keep_worst(&mut queues);
-        let mut sessions = control.filling_sessions().to_vec();
+        let mut sessions = examiner.backlogs.filling().to_vec();
         sessions.retain(|session| tenant.is_none_or(|only| only == session.tenant));
-        let changes = lock(&control.history.changes);
+        let changes = lock(&examiner.history.changes);
         let changed_at = changes.seen(tenant).chain(changes.own(tenant)).map(|change| change.at).max();
         let figures = NodeFigures { node, at, figures, connects, dropped };
-        let is_reload_refused = control.metrics().reload_refused.read() > 0;
-        let is_distant = control.state().metrics.iter().any(|shard| shard.ranges_distant.read() > 0);
+        let is_reload_refused = examiner.local.metrics.reload_refused.read() > 0;
+        let is_distant = examiner.local.state.metrics.iter().any(|shard| shard.ranges_distant.read() > 0);
         Ok(Examined {
             figures,
             quotas,
@@ -142,12 +155,12 @@ fn quotas_in_use(local: &Local, only: Option<&str>) -> Vec<QuotaUse> {
     quotas
 }
 
-pub async fn show_status(control: Arc<Control>, who: Principal, _: Nothing) -> Answer<Status> {
-    Ok(status(&control, &who).await)
+pub async fn show_status(history: Arc<History>, who: Principal, _: Nothing) -> Answer<Status> {
+    Ok(status(&history, &who).await)
 }
 
-pub async fn status(control: &Arc<Control>, who: &Principal) -> Status {
-    let (nodes, unanswered) = control.call_all(Examine { tenant: who.tenant.clone() }).await.split();
+pub async fn status(history: &History, who: &Principal) -> Status {
+    let (nodes, unanswered) = history.peers.call_all(Examine { tenant: who.tenant.clone() }).await.split();
     let (mut by_node, mut quotas, mut queues, mut changed_at) = (Vec::new(), Vec::new(), Vec::new(), None);
     let (mut series, mut refusals) = (BTreeMap::new(), BTreeMap::<_, RefusalCount>::new());
     let (mut reload_refused_by, mut distant, mut sessions) = (Vec::new(), Vec::new(), Vec::new());
@@ -171,15 +184,15 @@ pub async fn status(control: &Arc<Control>, who: &Principal) -> Status {
     }
     let mut reconnecting: Vec<_> = series.into_values().filter(|one| one.connects >= RECONNECTS_MIN).collect();
     keep_most_restless(&mut reconnecting);
-    sum_over_cluster(&control.local, &mut quotas);
+    sum_over_cluster(&history.local, &mut quotas);
     keep_fullest(&mut quotas);
     keep_worst(&mut queues);
     backlogs::keep_fullest(&mut sessions);
-    let nodes = nodes::page(&control.state().cluster).nodes;
+    let nodes = nodes::page(&history.local.state.cluster, &BTreeMap::new()).nodes;
     let clients_of = |id: &str| by_node.iter().find(|of| of.node == id).map(|of| of.figures.clients);
-    let is_rebalance_due = rebalance::is_due(control, clients_of);
+    let is_rebalance_due = rebalance::is_due(&history.local, clients_of);
     Status {
-        node: control.local.node().to_string(),
+        node: history.local.node().to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         at: clock::now(),
         figures: by_node.iter().fold(Figures::default(), |sum, node| sum.join(node.figures)),
@@ -191,7 +204,7 @@ pub async fn status(control: &Arc<Control>, who: &Principal) -> Status {
         changed_at,
         cluster: who.tenant.is_none().then(|| ClusterStatus {
             nodes,
-            leaderless: recorder::leaderless(&control.local, &control.history),
+            leaderless: recorder::leaderless(history),
             refusals,
             reload_refused_by,
             distant,

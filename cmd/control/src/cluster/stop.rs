@@ -2,11 +2,11 @@
 
 use super::intents::{Intend, Intent, Leaving, STOP_RESERVED_FOR, decide};
 use super::nodes::{find, parse};
-use super::{joined, ranges};
-use crate::calls::Call;
-use crate::detours;
-use crate::tasks::join_all;
-use crate::{Control, queues};
+use super::{Maintenance, joined, ranges};
+use crate::Answer;
+use crate::calls::{Call, Peers, detours};
+use crate::local::tasks::join_all;
+use crate::queues;
 use bifro_api_types::Problem;
 use bifro_api_types::ranges::STRAGGLING;
 use bifro_core::ids::NodeId;
@@ -16,13 +16,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-calls! { Reserve = "reserve_stop" }
+calls! { Maintenance: Reserve = "reserve_stop" }
 
-pub async fn reserve(control: &Arc<Control>, nodes: Vec<String>) -> Result<String, Problem> {
+pub(super) async fn reserve(peers: &Peers, nodes: Vec<String>) -> Answer<String> {
     if nodes.is_empty() {
         return Err(Problem::invalid("nodes", "name at least one node"));
     }
-    decide(control, Reserve { nodes }).await
+    decide(peers, Reserve { nodes }).await
 }
 
 /// Asks a node to decide on a stop.
@@ -35,42 +35,38 @@ impl Call for Reserve {
     const TIMEOUT: Duration = Duration::from_secs(8);
     type Answer = String;
 
-    async fn run(self, control: &Arc<Control>) -> Result<String, Problem> {
+    async fn run(self, maintenance: &Arc<Maintenance>) -> Answer<String> {
         let mut ids = BTreeSet::new();
         for node in &self.nodes {
-            ids.insert(find(&control.state().cluster, node)?.1);
+            ids.insert(find(&maintenance.local.state.cluster, node)?.1);
         }
-        let _turn = control.intents.turn.lock().await;
+        let _turn = maintenance.intents.turn.lock().await;
         let (request, names) = (queues::random(), self.nodes.join(" "));
-        if let Err(problem) = reserve_all(control, request, &ids).await {
-            join_all(ids.iter().map(|&id| Intend::Withdraw(request).send(control, id))).await;
+        if let Err(problem) = reserve_all(&maintenance.peers, request, &ids).await {
+            join_all(ids.iter().map(|&id| Intend::Withdraw(request).send(&maintenance.peers, id))).await;
             return Err(Problem { detail: format!("do not stop {names} now: {}", problem.detail), ..problem });
         }
         Ok(format!("{names} can be stopped: that is reserved for {} s", STOP_RESERVED_FOR.as_secs()))
     }
 }
 
-async fn reserve_all(control: &Arc<Control>, request: u64, ids: &BTreeSet<NodeId>) -> Result<(), Problem> {
+async fn reserve_all(peers: &Peers, request: u64, ids: &BTreeSet<NodeId>) -> Answer<()> {
     for &id in ids {
-        Intend::Add(request, Intent::Stop).send(control, id).await.map_err(|problem| Problem {
+        Intend::Add(request, Intent::Stop).send(peers, id).await.map_err(|problem| Problem {
             detail: format!("{}, so it cannot be reserved; check without --reserve", problem.detail),
             ..problem
         })?;
     }
-    keep_majorities(control, ids, &Leaving::ask(control).await).await
+    keep_majorities(peers, ids, &Leaving::ask(peers).await).await
 }
 
 /// Fails if a range needs one of the `stopping` nodes, once the others that are leaving have gone.
-pub(super) async fn keep_majorities(
-    control: &Arc<Control>,
-    stopping: &BTreeSet<NodeId>,
-    leaving: &Leaving,
-) -> Result<(), Problem> {
-    let handle = joined(&control.state().cluster)?;
-    let (loads, mut page, apart) = join3(handle.loads(), ranges::reported(control), detours::apart(control)).await;
+pub(super) async fn keep_majorities(peers: &Peers, stopping: &BTreeSet<NodeId>, leaving: &Leaving) -> Answer<()> {
+    let handle = joined(&peers.local.state.cluster)?;
+    let (loads, mut page, apart) = join3(handle.loads(), ranges::reported(peers), detours::apart(peers)).await;
     if page.has_stragglers() {
         tokio::time::sleep(STRAGGLING).await;
-        page = ranges::reported(control).await.without_stragglers(&page);
+        page = ranges::reported(peers).await.without_stragglers(&page);
     }
     if page.ranges.is_empty() && handle.view.get().cluster.is_some() {
         return Err(Problem::conflict("no node has reported its ranges"));

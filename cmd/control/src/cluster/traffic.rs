@@ -1,6 +1,7 @@
 //! Traffic rules as the admin endpoint shows and changes them: see [`bifro_core::traffic`].
 
 use super::joined;
+use crate::Answer;
 use crate::cells::{AdminState, traffic};
 use bifro_api_types::Problem;
 use bifro_api_types::cluster::{PlacePage, RulePage, TrafficPage};
@@ -10,7 +11,7 @@ use bifro_core::traffic::{Place, Rule, Service, Traffic, TrafficError, Weights};
 use bifro_swim::Key;
 
 /// All rules and groups.
-pub fn page(state: &AdminState) -> TrafficPage {
+pub(super) fn page(state: &AdminState) -> TrafficPage {
     let Traffic { mut rules, places } = known(state);
     bifro_core::sort::by(&mut rules, |one, other| (one.service, &one.prefix).cmp(&(other.service, &other.prefix)));
     let rule = |Rule { service, prefix, weights }| RulePage {
@@ -35,7 +36,7 @@ fn known(state: &AdminState) -> Traffic {
 }
 
 /// Assigns tenants to groups of nodes. Without `groups`, removes the rule.
-pub async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Result<String, Problem> {
+pub(super) async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Answer<String> {
     let invalid = |error: TrafficError| Problem::malformed(error.to_string());
     let service: Service = service.parse().map_err(invalid)?;
     let weights = groups.map(str::parse::<Weights>).transpose().map_err(invalid)?;

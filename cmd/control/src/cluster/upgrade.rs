@@ -3,18 +3,18 @@
 //! Each node raises its own format to [`FORMAT`], and with it its feature level. Then the cluster stops accepting nodes
 //! of the previous release. The step can be repeated.
 
-use crate::Control;
-use crate::calls::{Answers, Call};
-use crate::spares;
+use crate::Answer;
+use crate::calls::{Answers, Call, Peers, remedy};
+use crate::files::spares;
+use crate::local::Local;
 use bifro_api_types::Problem;
-use bifro_core::ids::NodeId;
 use bifro_core::version::FeatureLevel;
 use bifro_store::data_dir::FORMAT;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-calls! { ReportFormat = "report_format", RaiseFormat = "raise_format" }
+calls! { Peers: ReportFormat = "report_format", RaiseFormat = "raise_format" }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ReportFormat {}
@@ -29,8 +29,8 @@ impl Call for ReportFormat {
     const TIMEOUT: Duration = Duration::from_secs(2);
     type Answer = Option<Progress>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        let storage = control.state().storage.get();
+    async fn run(self, peers: &Arc<Peers>) -> Answer<Self::Answer> {
+        let storage = peers.local.state.storage.get();
         Ok(storage
             .map(|cells| Progress { format: cells.format().number(), ranges_unconverted: cells.ranges_unconverted() }))
     }
@@ -42,16 +42,16 @@ struct RaiseFormat {}
 impl Call for RaiseFormat {
     type Answer = ();
 
-    async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
-        let older = control.state().storage.get().filter(|cells| cells.format().number() < FORMAT);
-        let (Some(cells), Some(dir)) = (older.cloned(), control.data_dir.clone()) else { return Ok(()) };
+    async fn run(self, peers: &Arc<Peers>) -> Answer<()> {
+        let older = peers.local.state.storage.get().filter(|cells| cells.format().number() < FORMAT);
+        let (Some(cells), Some(dir)) = (older.cloned(), peers.local.data_dir.clone()) else { return Ok(()) };
         // The caller may run the previous release, and mean its format.
-        require_this_release(control)?;
+        require_this_release(peers)?;
         let raised = tokio::task::spawn_blocking(move || spares::raise_format(&dir, cells.format(), FORMAT)).await;
         raised.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| {
-            Problem::unavailable(format!("{} cannot write its file FORMAT: {error}", control.local.node()))
+            Problem::unavailable(format!("{} cannot write its file FORMAT: {error}", peers.local.node()))
         })?;
-        if let Some(handle) = control.state().cluster.handle() {
+        if let Some(handle) = peers.local.state.cluster.handle() {
             handle.set_level(FeatureLevel::NEWEST).await;
         }
         tracing::info!("the upgrade is finished: the data directory has format {FORMAT}");
@@ -59,31 +59,15 @@ impl Call for RaiseFormat {
     }
 }
 
-/// Names the members that run an older release, or that may come back with it.
-pub(crate) fn older_members(control: &Control) -> Option<String> {
-    let view = control.state().cluster.view()?;
-    let describe = |(id, _)| match view.running().any(|node| node.id == id) {
-        true => format!("{id} runs an older release"),
-        false => format!("{id} is down, and last ran an older release{}", remedy(id)),
-    };
-    let levels = view.levels();
-    let older = levels.behind().filter(|(_, level)| *level < FeatureLevel::V0_6);
-    older.map(describe).reduce(|all, one| format!("{all}; {one}"))
-}
-
 /// Names a member that was down when the others raised their format.
-fn unfinished_member(control: &Control) -> Option<String> {
-    let view = control.state().cluster.view()?;
+fn unfinished_member(local: &Local) -> Option<String> {
+    let view = local.state.cluster.view()?;
     let (id, _) = view.levels().behind().find(|(id, _)| view.running().all(|node| node.id != *id))?;
     Some(format!("{id} is down, and has an older data format{}", remedy(id)))
 }
 
-fn remedy(absent: NodeId) -> String {
-    format!(" (if it will never return, run `bifroctl node remove {absent} --lost`)")
-}
-
-fn require_this_release(control: &Control) -> Result<(), Problem> {
-    older_members(control).map_or(Ok(()), |why| Err(too_early(&why)))
+fn require_this_release(peers: &Peers) -> Answer<()> {
+    peers.older_members().map_or(Ok(()), |why| Err(too_early(&why)))
 }
 
 fn too_early(why: &str) -> Problem {
@@ -91,17 +75,17 @@ fn too_early(why: &str) -> Problem {
 }
 
 /// What is left of an upgrade, for people.
-pub(super) async fn status(control: &Arc<Control>) -> Option<String> {
-    if let Some(older) = older_members(control) {
+pub(super) async fn status(peers: &Peers) -> Option<String> {
+    if let Some(older) = peers.older_members() {
         return Some(format!("the upgrade is in progress: {older}"));
     }
-    let nodes = Vec::from_iter(control.call_all(ReportFormat {}).await.split().0.flatten());
+    let nodes = Vec::from_iter(peers.call_all(ReportFormat {}).await.split().0.flatten());
     let has_older_format = nodes.iter().any(|node| node.format < FORMAT);
-    if let Some(absent) = unfinished_member(control).filter(|_| !has_older_format) {
+    if let Some(absent) = unfinished_member(&peers.local).filter(|_| !has_older_format) {
         return Some(format!("the upgrade is not finished: {absent}"));
     }
     // Nodes that are all volatile have founded no cluster, and have nothing to finish.
-    let view = control.state().cluster.view().filter(|view| view.cluster.is_some());
+    let view = peers.local.state.cluster.view().filter(|view| view.cluster.is_some());
     if has_older_format || view.is_some_and(|view| view.levels().lowest() < FeatureLevel::NEWEST) {
         let due = "the upgrade is not finished: when you no longer need the way back to 0.5, run `bifroctl cluster \
                    finish-upgrade`";
@@ -111,20 +95,20 @@ pub(super) async fn status(control: &Arc<Control>) -> Option<String> {
     (ranges > 0).then(|| format!("the nodes are converting their data to format {FORMAT}; ranges left: {ranges}"))
 }
 
-pub async fn finish(control: &Arc<Control>) -> Result<String, Problem> {
-    require_this_release(control)?;
-    if let Some(why) = failures(control.call_all(ReportFormat {}).await) {
+pub(super) async fn finish(peers: &Peers) -> Answer<String> {
+    require_this_release(peers)?;
+    if let Some(why) = failures(peers.call_all(ReportFormat {}).await) {
         return Err(too_early(&why));
     }
-    if let Some(why) = failures(control.call_all(RaiseFormat {}).await) {
+    if let Some(why) = failures(peers.call_all(RaiseFormat {}).await) {
         return Err(Problem::unavailable(format!("{why}. Other nodes may have finished the upgrade: try again")));
     }
-    if let Some(handle) = control.state().cluster.handle()
+    if let Some(handle) = peers.local.state.cluster.handle()
         && !handle.finish_upgrade().await
     {
         return Err(Problem::unavailable("the cluster has no room to record the upgrade: delete a traffic rule"));
     }
-    if let Some(absent) = unfinished_member(control) {
+    if let Some(absent) = unfinished_member(&peers.local) {
         return Ok(format!("the running nodes use data format {FORMAT}, but {absent}. Repeat this when it is back"));
     }
     Ok(format!("the upgrade is finished: the running nodes use data format {FORMAT}, and no node of 0.5 can join"))

@@ -6,12 +6,12 @@
 //! | at the start | uses the spare, or [refills](refill) the journal | does not start until it is [salvaged](salvage) |
 //! | by the slow check | uses the spare, or its memory | does the same |
 
-pub(super) mod refill;
+pub(crate) mod refill;
 pub mod salvage;
+pub(crate) mod spares;
 
-use super::Control;
-use super::tasks::spawn;
-use crate::spares;
+use crate::local::tasks::spawn;
+use crate::records::RecordStore;
 use bifro_access::auth::LoadError;
 use bifro_access::disk::{self, SALVAGE};
 use bifro_access::journal::{Journal, Journaled};
@@ -28,8 +28,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The directory is compacted after the first of these steps, and then once a day.
 const CHECKS_PER_COMPACTION: u64 = 24 * 3_600 / CHECK_INTERVAL.as_secs();
 
-#[derive(Default)]
-pub(super) struct Files {
+pub(crate) struct Files {
+    store: Arc<RecordStore>,
     journals: Vec<Arc<dyn Journaled>>,
     spares_used: AtomicU64,
 }
@@ -50,14 +50,13 @@ fn is_only_member(dir: &Path) -> bool {
 impl Files {
     /// Repairs the identity of a cluster's node. Fails at damage that the node cannot repair by itself.
     ///
-    /// Peers have the `shared` journals too, and a web service has the `fetched` one.
-    pub(super) fn open(
-        dir: Option<&Path>,
-        is_in_cluster: bool,
-        shared: [Arc<dyn Journaled>; 2],
-        fetched: Option<Arc<dyn Journaled>>,
-    ) -> Result<Self, LoadError> {
-        let Some(dir) = dir else { return Ok(Self::default()) };
+    /// Peers have the journals of `store` too, and a web service has the `fetched` one.
+    pub(crate) fn open(store: &Arc<RecordStore>, fetched: Option<Arc<dyn Journaled>>) -> Result<Self, LoadError> {
+        let Some(dir) = store.local.data_dir.as_deref() else {
+            return Ok(Self { store: store.clone(), journals: Vec::new(), spares_used: 0.into() });
+        };
+        let is_in_cluster = store.local.state.seeds.is_some();
+        let shared: [Arc<dyn Journaled>; 2] = [store.directory.clone(), store.accounts.clone()];
         let refuse = |problem: String| LoadError::setting("node.data_dir", problem);
         let has_peers = || is_in_cluster && !is_only_member(dir);
         // Why the directory cannot be read is explained when the storage is opened.
@@ -77,7 +76,7 @@ impl Files {
             )));
         }
         let journals = shared.into_iter().chain(fetched).collect();
-        Ok(Self { journals, spares_used: (damaged.len() as u64).into() })
+        Ok(Self { store: store.clone(), journals, spares_used: (damaged.len() as u64).into() })
     }
 
     fn damage(&self) -> impl Iterator<Item = &str> {
@@ -85,15 +84,23 @@ impl Files {
     }
 
     /// The files that are damaged now, and the repairs so far.
-    pub(super) fn counts(&self) -> (u64, u64) {
+    pub(crate) fn counts(&self) -> (u64, u64) {
         let rewritten: u64 = self.journals.iter().filter_map(|owner| owner.journal()).map(Journal::repairs).sum();
         (self.damage().count() as u64, rewritten + self.spares_used.load(Relaxed))
     }
 
     fn check(&self, dir: &Path) {
-        let of_spares = spares::check(dir).map(|repairs| _ = self.spares_used.fetch_add(repairs, Relaxed));
-        let of_journals = self.journals.iter().filter_map(|owner| Some(owner.journal()?.check(&**owner)));
-        for error in of_journals.chain([of_spares]).filter_map(Result::err) {
+        let mut errors = Vec::new();
+        match spares::check(dir) {
+            Ok(repairs) => _ = self.spares_used.fetch_add(repairs, Relaxed),
+            Err(error) => errors.push(error),
+        }
+        for owner in &self.journals {
+            if let Some(Err(error)) = owner.journal().map(|journal| journal.check(&**owner)) {
+                errors.push(error);
+            }
+        }
+        for error in errors {
             tracing::error!(%error, "the files in {} cannot be checked or repaired: check the disk", dir.display());
         }
     }
@@ -106,9 +113,9 @@ impl Files {
 ///
 /// # Errors
 /// If a file cannot be moved.
-pub fn set_records_aside(control: &Control) -> io::Result<Option<PathBuf>> {
-    let has_records = control.directory.len() > 0 || control.accounts().snapshot().len() > 0;
-    let Some(dir) = control.data_dir.as_deref().filter(|_| has_records) else { return Ok(None) };
+pub(crate) fn set_records_aside(store: &RecordStore) -> io::Result<Option<PathBuf>> {
+    let has_records = store.directory.len() > 0 || store.accounts.snapshot().len() > 0;
+    let Some(dir) = store.local.data_dir.as_deref().filter(|_| has_records) else { return Ok(None) };
     let aside = disk::new_subdirectory(dir, "before-joining")?;
     // The markers go first. A marker without its journal means damage.
     for name in ["admin.jsonl.exists", "accounts.jsonl.exists", "admin.jsonl", "accounts.jsonl"] {
@@ -122,23 +129,23 @@ pub fn set_records_aside(control: &Control) -> io::Result<Option<PathBuf>> {
 }
 
 /// One step of the check.
-pub(super) async fn check(control: Arc<Control>) {
-    let Some(dir) = control.data_dir.clone() else { return };
+pub(crate) async fn check(files: Arc<Files>) {
+    let Some(dir) = files.store.local.data_dir.clone() else { return };
     // A panic is logged where it happens.
-    let _ = tokio::task::spawn_blocking(move || control.files.check(&dir)).await;
+    let _ = tokio::task::spawn_blocking(move || files.check(&dir)).await;
 }
 
-/// Returns when no journal lacks records, and the files of an earlier release have checksums and spares.
-pub(super) async fn start(control: &Arc<Control>) {
-    refill::run(control).await;
-    check(control.clone()).await;
-    let control = control.clone();
+/// Returns when no journal lacks records, and all files have checksums and spares.
+pub(crate) async fn start(files: &Arc<Files>) {
+    refill::run(files).await;
+    check(files.clone()).await;
+    let files = files.clone();
     spawn(async move {
         for step in (0..CHECKS_PER_COMPACTION).cycle() {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            check(control.clone()).await;
+            check(files.clone()).await;
             if step == 0 {
-                let directory = control.directory.clone();
+                let directory = files.store.directory.clone();
                 // After a failure, the next check writes the file, and logs the cause.
                 let _ = tokio::task::spawn_blocking(move || directory.compact()).await;
             }

@@ -1,14 +1,15 @@
 //! Fetches the records that a node has lost. Any of them may have been a ban, a key or a rule. So until then, the node
 //! admits no client, refuses requests, and is no source for other nodes.
 
-use crate::calls::Member;
+use super::Files;
+use crate::Answer;
+use crate::calls::{Member, Peers};
 use crate::cells::Phase;
-use crate::local::Local;
-use crate::tasks::join_all;
-use crate::{Control, PATIENCE, accounts, replication};
+use crate::local::tasks::join_all;
+use crate::local::{Local, PATIENCE};
+use crate::records::{RecordStore, accounts, replication};
 use bifro_access::disk::SALVAGE;
 use bifro_access::journal::Journaled;
-use bifro_api_types::Problem;
 use bifro_core::roles::Roles;
 use bifro_store::host::StorageCells;
 use std::sync::Arc;
@@ -16,11 +17,6 @@ use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const ATTEMPTS_PER_WARNING: u32 = 60;
-
-/// Fails unless other nodes may rely on these records.
-pub(crate) fn check_source(owner: &dyn Journaled) -> Result<(), Problem> {
-    owner.damage().map_or(Ok(()), |damage| Err(Problem::storage(damage)))
-}
 
 /// What the other nodes with a disk have answered.
 #[derive(Debug)]
@@ -41,14 +37,14 @@ fn is_source(member: &Member) -> bool {
     member.remote.as_ref().is_some_and(|it| !it.duties.roles.has(Roles::VOLATILE))
 }
 
-async fn refill<F>(control: &Control, owner: Arc<dyn Journaled>, fetch: impl Fn(Member) -> F)
+async fn refill<F>(peers: &Peers, owner: Arc<dyn Journaled>, fetch: impl Fn(Member) -> F)
 where
-    F: Future<Output = Result<(), Problem>> + Send,
+    F: Future<Output = Answer<()>> + Send,
 {
     if owner.damage().is_none() {
         return;
     }
-    let (mut live, dead) = control.peers.members();
+    let (mut live, dead) = peers.members();
     live.retain(is_source);
     let mut sources = Sources { intact: 0, damaged: 0, silent: dead.len() };
     for answer in join_all(live.into_iter().map(fetch)).await {
@@ -66,50 +62,56 @@ where
     }
 }
 
-impl Control {
-    /// Call it before the shards start.
-    pub fn attach_storage(&self, cells: Arc<StorageCells>) {
-        cells.set_lacks_settings(self.directory.damage().is_some());
-        let _once = self.state().storage.set(cells);
-    }
+/// Call it before the shards start.
+pub(crate) fn attach_storage(store: &RecordStore, cells: Arc<StorageCells>) {
+    cells.set_lacks_settings(store.directory.damage().is_some());
+    let outcome = store.local.state.storage.set(cells);
+    assert!(outcome.is_ok(), "a node opens its storage once");
+}
 
-    /// Returns when the node may lead ranges. For that, the settings of one intact node are enough, because that node
-    /// would lead with them too. To wait for all nodes would stop ranges that have a majority.
-    pub async fn fetch_lost_settings(self: Arc<Self>) {
-        if self.directory.damage().is_none() {
-            return;
-        }
-        for attempt in (0..ATTEMPTS_PER_WARNING).cycle() {
-            let sources = Vec::from_iter(self.peers.others().into_iter().filter(is_source));
-            if join_all(sources.iter().map(|member| replication::fetch(&self, member))).await.iter().any(Result::is_ok)
-            {
-                break;
-            }
-            warn(&self, attempt);
-            pause(&self.local).await;
-        }
-        self.state().storage.get().inspect(|cells| cells.set_lacks_settings(false));
+/// Returns when the node may lead ranges. For that, the settings of one intact node are enough, because that node
+/// would lead with them too. To wait for all nodes would stop ranges that have a majority.
+pub(crate) async fn fetch_lost_settings(files: &Files) {
+    if files.store.directory.damage().is_none() {
+        return;
     }
+    for attempt in (0..ATTEMPTS_PER_WARNING).cycle() {
+        let sources = Vec::from_iter(files.store.peers.others().into_iter().filter(is_source));
+        if join_all(sources.iter().map(|member| replication::fetch(&files.store, member)))
+            .await
+            .iter()
+            .any(Result::is_ok)
+        {
+            break;
+        }
+        warn(files, attempt);
+        pause(&files.store.local).await;
+    }
+    files.store.local.state.storage.get().inspect(|cells| cells.set_lacks_settings(false));
 }
 
 /// Returns when no journal lacks records, however long that takes.
-pub(super) async fn run(control: &Arc<Control>) {
+pub(super) async fn run(files: &Files) {
     for attempt in (0..ATTEMPTS_PER_WARNING).cycle() {
-        warn(control, attempt);
-        refill(control, control.directory.clone(), |member| async move { replication::fetch(control, &member).await })
-            .await;
-        refill(control, control.accounts.clone(), |member| async move { accounts::fetch(control, &member).await })
-            .await;
-        if control.files.damage().next().is_none() {
+        warn(files, attempt);
+        refill(&files.store.peers, files.store.directory.clone(), |member| async move {
+            replication::fetch(&files.store, &member).await
+        })
+        .await;
+        refill(&files.store.peers, files.store.accounts.clone(), |member| async move {
+            accounts::fetch(&files.store, &member).await
+        })
+        .await;
+        if files.damage().next().is_none() {
             return;
         }
-        pause(&control.local).await;
+        pause(&files.store.local).await;
     }
 }
 
-fn warn(control: &Control, attempt: u32) {
-    for damage in control.files.damage().filter(|_| attempt == 0) {
-        let is_shared = [control.directory.damage(), control.accounts.damage()].contains(&Some(damage));
+fn warn(files: &Files, attempt: u32) {
+    for damage in files.damage().filter(|_| attempt == 0) {
+        let is_shared = [files.store.directory.damage(), files.store.accounts.damage()].contains(&Some(damage));
         let source = if is_shared { "the other nodes" } else { "admin.tenants_url" };
         tracing::warn!(
             "{damage}. This node serves no clients until it has the records from {source} again. If no intact \

@@ -1,11 +1,11 @@
 //! The part of `--salvage` for the identity and the journals. It comes first, because the storage needs the identity.
 
-use crate::clock;
-use crate::fetched::Saved;
-use crate::spares;
+use super::spares;
+use crate::webhooks::fetched::Saved;
 use bifro_access::accounts::Accounts;
 use bifro_access::directory::Directory;
 use bifro_access::journal::Journaled;
+use bifro_events::clock;
 use std::io;
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! What has happened to nodes and ranges as this node saw it, and what operators have done through it.
 
-use crate::clock;
 use bifro_api_types::cluster::NodePage;
 use bifro_api_types::status::{Change, What};
+use bifro_events::clock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Changes of each of the three kinds that a node keeps, so that a flood of one kind leaves the others.
@@ -55,7 +55,8 @@ impl Changes {
     }
 
     pub(super) fn see_leaderless(&mut self, ranges: usize) {
-        if std::mem::replace(&mut self.leaderless, ranges) != ranges {
+        if self.leaderless != ranges {
+            self.leaderless = ranges;
             push(&mut self.seen, What::Leaderless { ranges });
         }
     }

@@ -5,14 +5,42 @@
 //! | [`recorder`] | the last hour of traffic and refusals |
 //! | [`changes`] | what has happened to nodes and ranges, and what operators have done |
 
-pub(super) mod changes;
-pub(super) mod recorder;
+pub(crate) mod changes;
+pub mod operations;
+pub(crate) mod recorder;
 
-use std::sync::Mutex;
+use crate::calls::{Peers, Served, joined};
+use crate::local::Local;
+use crate::records::Follower;
+use bifro_access::lock;
+use std::sync::{Arc, Mutex};
 
 /// What a node remembers. All of it is bounded, and lost at a restart.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct History {
-    pub(super) recording: Mutex<recorder::Recording>,
+    pub(crate) local: Arc<Local>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) recording: Mutex<recorder::Recording>,
     pub changes: Mutex<changes::Changes>,
+}
+
+impl History {
+    pub(crate) fn new(peers: &Arc<Peers>) -> Self {
+        Self {
+            local: peers.local.clone(),
+            peers: peers.clone(),
+            recording: Mutex::default(),
+            changes: Mutex::default(),
+        }
+    }
+}
+
+impl Follower for History {
+    fn forget(&self, tenant: &str) {
+        lock(&self.changes).forget(tenant);
+    }
+}
+
+pub(crate) fn calls(history: &Arc<History>) -> Vec<Served> {
+    joined([operations::calls(history), recorder::calls(&history.local)])
 }

@@ -1,13 +1,13 @@
 //! The recent past: traffic, and what has changed. Nodes keep it in memory, so a node's share ends with its process.
 
-use super::Answer;
-use crate::Control;
-use crate::calls::Call;
+use super::History;
+use crate::Answer;
+use crate::calls::{Call, Peers};
 use bifro_access::lock;
+use bifro_api_types::Page;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Nothing;
 use bifro_api_types::status::{Change, Sample};
-use bifro_api_types::{Page, Problem};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,10 +17,10 @@ use std::time::Duration;
 /// Changes in an answer.
 const CHANGES_MAX: usize = 1_000;
 
-calls! { ListSamples = "list_samples", ListChanges = "list_changes" }
+calls! { History: ListSamples = "list_samples", ListChanges = "list_changes" }
 
-pub async fn list_samples(control: Arc<Control>, _: Principal, _: Nothing) -> Answer<Page<Sample>> {
-    let (nodes, unanswered) = control.call_all(ListSamples {}).await.split();
+pub async fn list_samples(peers: Arc<Peers>, _: Principal, _: Nothing) -> Answer<Page<Sample>> {
+    let (nodes, unanswered) = peers.call_all(ListSamples {}).await.split();
     let nodes: Vec<_> = nodes.collect();
     // Some nodes may not have taken the newest sample yet.
     let complete = nodes.iter().filter_map(|samples| Some(samples.last()?.at)).min();
@@ -31,8 +31,8 @@ pub async fn list_samples(control: Arc<Control>, _: Principal, _: Nothing) -> An
     Ok(Page { items: sums.into_values().collect(), next_cursor: None, unanswered })
 }
 
-pub async fn list_changes(control: Arc<Control>, who: Principal, _: Nothing) -> Answer<Page<Change>> {
-    let (nodes, unanswered) = control.call_all(ListChanges { tenant: who.tenant }).await.split();
+pub async fn list_changes(peers: Arc<Peers>, who: Principal, _: Nothing) -> Answer<Page<Change>> {
+    let (nodes, unanswered) = peers.call_all(ListChanges { tenant: who.tenant }).await.split();
     let mut nodes: Vec<_> = nodes.collect();
     // All see the same nodes come and go. The one that has run longest has seen most.
     let oldest = nodes.iter_mut().max_by_key(|node| node.uptime);
@@ -50,8 +50,8 @@ struct ListSamples {}
 impl Call for ListSamples {
     type Answer = Vec<Sample>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Vec<Sample>, Problem> {
-        Ok(lock(&control.history.recording).samples())
+    async fn run(self, history: &Arc<History>) -> Answer<Vec<Sample>> {
+        Ok(lock(&history.recording).samples())
     }
 }
 
@@ -70,9 +70,9 @@ struct Witnessed {
 impl Call for ListChanges {
     type Answer = Witnessed;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Witnessed, Problem> {
-        let (changes, tenant) = (lock(&control.history.changes), self.tenant.as_deref());
+    async fn run(self, history: &Arc<History>) -> Answer<Witnessed> {
+        let (changes, tenant) = (lock(&history.changes), self.tenant.as_deref());
         let (seen, own) = (changes.seen(tenant).cloned().collect(), changes.own(tenant).cloned().collect());
-        Ok(Witnessed { uptime: control.local.uptime(), seen, own })
+        Ok(Witnessed { uptime: history.local.uptime(), seen, own })
     }
 }

@@ -1,18 +1,20 @@
 //! Records the last hour of this node, whether or not anybody watches: an operator opens the page after the event.
 
 use super::History;
+use crate::Answer;
 use crate::calls::Call;
-use crate::cluster::nodes;
-use crate::figures::Count;
+use crate::calls::walk::ListParts;
+use crate::cells::nodes;
 use crate::local::Local;
-use crate::tasks::spawn;
-use crate::walk::ListParts;
-use crate::{Control, clock, lock};
+use crate::local::tasks::spawn;
+use crate::tenants::figures::Count;
+use bifro_access::lock;
+use bifro_api_types::Timestamp;
 use bifro_api_types::ranges::Leaderless;
 use bifro_api_types::status::{RefusalCount, Sample};
-use bifro_api_types::{Problem, Timestamp};
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_core::timing::FAILOVER;
+use bifro_events::clock;
 use bifro_events::reports::refusals::is_refusal;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -27,7 +29,7 @@ const STEP_MS: u64 = 10_000;
 const MINUTE: usize = 6;
 const HOUR: usize = 360;
 
-calls! { ListLed = "list_led" }
+calls! { Local: ListLed = "list_led" }
 
 /// The counters of a node at one time.
 #[derive(Debug)]
@@ -88,26 +90,27 @@ pub(crate) struct ListLed {}
 impl Call for ListLed {
     type Answer = Vec<(u16, u64)>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        Ok(ListParts {}.run(control).await?.served)
+    async fn run(self, local: &Arc<Local>) -> Answer<Self::Answer> {
+        Ok(ListParts {}.run(local).await?.served)
     }
 }
 
 /// Runs as long as the node.
-pub(crate) async fn record(control: Arc<Control>) {
+pub(crate) async fn record(history: Arc<History>) {
     let mut last_step = None;
     loop {
-        control.state().note_replaced_nodes();
+        history.local.state.note_replaced_nodes();
         let step = clock::now().0 / STEP_MS;
-        if last_step.replace(step) != Some(step) {
-            take_reading(&control, Timestamp(step * STEP_MS)).await;
+        if last_step != Some(step) {
+            last_step = Some(step);
+            take_reading(&history, Timestamp(step * STEP_MS)).await;
             // Apart, because it waits for others.
-            spawn(record_ranges(control.clone(), step));
+            spawn(record_ranges(history.clone(), step));
         }
         let (nodes, leaderless) =
-            (nodes::page(&control.state().cluster).nodes, leaderless(&control.local, &control.history));
+            (nodes::page(&history.local.state.cluster, &BTreeMap::new()).nodes, leaderless(&history));
         {
-            let mut changes = lock(&control.history.changes);
+            let mut changes = lock(&history.changes);
             changes.see_nodes(&nodes);
             changes.see_leaderless(leaderless.map_or(0, |leaderless| leaderless.ranges.len()));
         }
@@ -115,37 +118,37 @@ pub(crate) async fn record(control: Arc<Control>) {
     }
 }
 
-async fn take_reading(control: &Arc<Control>, at: Timestamp) {
-    let Ok(counted) = Count { tenants: Vec::new() }.run(control).await else { return };
+async fn take_reading(history: &History, at: Timestamp) {
+    let counted = history.peers.call_here(Count { tenants: Vec::new() }).await.expect("counting cannot fail");
     let (all, connects) = (counted.all, counted.totals.connects);
     let counters = [all.messages_received, all.messages_sent, all.bytes_received, all.bytes_sent, connects];
-    let refusals = refusal_counts(&control.local).map(|(_, count)| count).collect();
-    let readings = &mut lock(&control.history.recording).readings;
+    let refusals = refusal_counts(&history.local).map(|(_, count)| count).collect();
+    let readings = &mut lock(&history.recording).readings;
     // The clock may have been set back.
     readings.retain(|reading| reading.at < at && at.0 - reading.at.0 <= HOUR as u64 * STEP_MS);
     readings.push_back(Reading { at, taken: Instant::now(), clients: all.clients, counters, refusals });
 }
 
 /// Asks this node, and one other in turn, so that the cost does not grow with the cluster.
-async fn record_ranges(control: Arc<Control>, turn: u64) {
-    if control.state().cluster.handle().is_none() {
+async fn record_ranges(history: Arc<History>, turn: u64) {
+    if history.local.state.cluster.handle().is_none() {
         return;
     }
-    let (me, others): (Vec<_>, Vec<_>) = control.peers.members().0.into_iter().partition(|one| one.remote.is_none());
+    let (me, others): (Vec<_>, Vec<_>) = history.peers.members().0.into_iter().partition(|one| one.remote.is_none());
     for member in me.iter().chain(others.get(turn as usize % others.len().max(1))) {
-        let Ok(led) = control.call(member, ListLed {}).await else { continue };
+        let Ok(led) = history.peers.call(member, ListLed {}).await else { continue };
         if member.remote.is_none() {
             let ranges = led.iter().map(|(range, _)| *range).collect();
-            lock(&control.history.changes).see_led(member.id.to_string(), ranges);
+            lock(&history.changes).see_led(member.id.to_string(), ranges);
         }
         let named = |(range, sessions)| (RangeId::of(RangeKind::Inbox, RangeIdx(range)), sessions);
-        lock(&control.history.recording).sessions.extend(led.into_iter().map(named));
+        lock(&history.recording).sessions.extend(led.into_iter().map(named));
     }
 }
 
-pub(crate) fn leaderless(local: &Local, history: &History) -> Option<Leaderless> {
-    let (_, longest) = local.state.storage.get()?.unled_for(FAILOVER)?;
-    let unled = local.state.unled();
+pub(crate) fn leaderless(history: &History) -> Option<Leaderless> {
+    let (_, longest) = history.local.state.storage.get()?.unled_for(FAILOVER)?;
+    let unled = history.local.state.unled();
     Some(Leaderless {
         ranges: unled.iter().map(ToString::to_string).collect(),
         for_s: longest.as_secs(),
@@ -158,7 +161,7 @@ fn refusal_counts(local: &Local) -> impl Iterator<Item = (&'static str, u64)> {
 }
 
 /// The causes for which this node has refused somebody in the last hour.
-pub(crate) fn recent_refusals(local: &Local, history: &History) -> BTreeMap<String, RefusalCount> {
+pub(crate) fn recent_refusals(history: &History) -> BTreeMap<String, RefusalCount> {
     let readings = &lock(&history.recording).readings;
     let count = |(at, (kind, now)): (usize, (&str, u64))| {
         let since = |steps: usize| {
@@ -168,7 +171,7 @@ pub(crate) fn recent_refusals(local: &Local, history: &History) -> BTreeMap<Stri
         let count = RefusalCount { last_minute: since(MINUTE), last_hour: since(HOUR) };
         (count.last_hour > 0).then(|| (kind.to_owned(), count))
     };
-    refusal_counts(local).enumerate().filter_map(count).collect()
+    refusal_counts(&history.local).enumerate().filter_map(count).collect()
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
 //! The provider of `[admin.oidc]`, at which people sign in.
 
-use super::{Control, clock, replication};
+use super::ApiKeys;
+use crate::records::replication;
 use bifro_access::auth::LoadError;
 use bifro_access::auth::oidc::Provider;
 use bifro_access::directory::keys::StoredKey;
 use bifro_core::config::OidcConfig;
 use bifro_core::ids::hex;
+use bifro_events::clock;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -24,7 +25,7 @@ pub struct Oidc {
 }
 
 impl Oidc {
-    pub(super) fn load(config: &OidcConfig) -> Result<Self, LoadError> {
+    pub(crate) fn load(config: &OidcConfig) -> Result<Self, LoadError> {
         let terms = json!([config.issuer_url, config.client_id, config.grant]).to_string();
         Ok(Self {
             provider: Provider::load(config)?,
@@ -40,12 +41,12 @@ impl Oidc {
 
 /// Ends the sign-ins that were made under other grants than this node's. It is not enough that the node refuses them:
 /// they would be valid again as soon as the old grants return.
-pub(super) async fn end_outdated_sign_ins(control: &Arc<Control>) {
-    let id_prefix = control.oidc.as_ref().map(|oidc| oidc.id_prefix.as_str());
-    let records = StoredKey::end_other_logins(&control.directory, clock::now(), id_prefix);
-    if control.serves_dashboard && !records.is_empty() {
+pub(crate) async fn end_outdated_sign_ins(api_keys: &ApiKeys) {
+    let id_prefix = api_keys.oidc.as_ref().map(|oidc| oidc.id_prefix.as_str());
+    let records = StoredKey::end_other_logins(&api_keys.store.directory, clock::now(), id_prefix);
+    if api_keys.serves_dashboard && !records.is_empty() {
         tracing::info!(count = records.len(), "sign-ins are ended, because they were made under another [admin.oidc]");
         // A failure to save is logged.
-        let _ = replication::write(control, records).await;
+        let _ = replication::write(&api_keys.store, records).await;
     }
 }

@@ -2,18 +2,23 @@
 //!
 //! While no key exists, the API accepts requests from this machine only. Otherwise every request needs a key.
 
-use super::{clock, lock};
-use crate::tenants::Policies;
+pub mod identity_provider;
+pub mod operations;
+
+use self::identity_provider::Oidc;
+use crate::Answer;
+use crate::records::RecordStore;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifro_access::auth::LoadError;
-use bifro_access::directory::Directory;
 use bifro_access::directory::keys::StoredKey;
+use bifro_access::lock;
 use bifro_api_types::keys::{Principal, Role};
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::config::AdminConfig;
 use bifro_core::ids::hex;
 use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_events::clock;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SystemRandom, generate};
 use std::collections::BTreeMap;
@@ -33,7 +38,7 @@ pub fn hash(key: &str) -> String {
 }
 
 /// The id and the text of a new key.
-pub fn new_key(id_prefix: &str) -> Result<(String, String), Problem> {
+pub fn new_key(id_prefix: &str) -> Answer<(String, String)> {
     let random = generate::<[u8; 40]>(&SystemRandom::new())
         .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
     let digits = hex(&random.expose());
@@ -56,7 +61,7 @@ fn read_secret(setting: &'static str, file: &str) -> Result<String, LoadError> {
 }
 
 /// The hash of the key in `admin.key_file`, if there is one.
-pub(super) fn file_key(config: &AdminConfig) -> Result<Option<String>, LoadError> {
+fn file_key(config: &AdminConfig) -> Result<Option<String>, LoadError> {
     (!config.key_file.is_empty())
         .then(|| read_secret("admin.key_file", &config.key_file).map(|key| hash(&key)))
         .transpose()
@@ -65,17 +70,17 @@ pub(super) fn file_key(config: &AdminConfig) -> Result<Option<String>, LoadError
 /// Keeps a request to what its key may see and do.
 pub trait Permissions {
     /// The tenant that a list is restricted to.
-    fn scope(&self, asked: Option<String>) -> Result<Option<String>, Problem>;
+    fn scope(&self, asked: Option<String>) -> Answer<Option<String>>;
 
-    fn require(&self, access: bifro_api_types::Access) -> Result<(), Problem>;
+    fn require(&self, access: bifro_api_types::Access) -> Answer<()>;
 
     /// As [`Self::scope`], for a tenant that is stored or part of a record's name: it must be a valid name.
-    fn checked_scope(&self, asked: Option<String>) -> Result<Option<String>, Problem> {
+    fn checked_scope(&self, asked: Option<String>) -> Answer<Option<String>> {
         self.scope(asked)?.map(|tenant| self.tenant(Some(tenant))).transpose()
     }
 
     /// The tenant of a single thing: the one asked for, else the key's, else the default tenant.
-    fn tenant(&self, asked: Option<String>) -> Result<String, Problem> {
+    fn tenant(&self, asked: Option<String>) -> Answer<String> {
         let tenant = self.scope(asked)?.unwrap_or_else(|| DEFAULT_TENANT.to_owned());
         bifro_core::tenant::check_name(&tenant).map_err(|problem| Problem::invalid("tenant", problem))?;
         Ok(tenant)
@@ -83,7 +88,7 @@ pub trait Permissions {
 }
 
 impl Permissions for Principal {
-    fn scope(&self, asked: Option<String>) -> Result<Option<String>, Problem> {
+    fn scope(&self, asked: Option<String>) -> Answer<Option<String>> {
         match (&self.tenant, asked) {
             (Some(own), Some(asked)) if *own != asked => {
                 Err(Problem::forbidden(format!("this key is for the tenant {own:?} alone")).at("tenant"))
@@ -92,7 +97,7 @@ impl Permissions for Principal {
         }
     }
 
-    fn require(&self, access: bifro_api_types::Access) -> Result<(), Problem> {
+    fn require(&self, access: bifro_api_types::Access) -> Answer<()> {
         if self.role < access.role() {
             let (needed, has) = (access.role().name(), self.role.name());
             return Err(Problem::forbidden(format!("this needs the role {needed}, and the key has {has}")));
@@ -118,46 +123,55 @@ pub fn without_key() -> Principal {
 /// The API keys and logins that this node accepts.
 #[derive(Debug)]
 pub struct ApiKeys {
+    pub(crate) store: Arc<RecordStore>,
     /// The hash of the key in `admin.key_file`.
     file: Option<String>,
-    /// How the ids of valid logins begin. None without `[admin.oidc]`.
-    login_ids: Option<String>,
-    directory: Arc<Directory>,
-    policies: Arc<Policies>,
+    /// None without `[admin.oidc]`.
+    pub oidc: Option<Oidc>,
+    /// False without `admin.bind`. Such a node cannot have `[admin.oidc]`, so it does not judge sign-ins.
+    serves_dashboard: bool,
     /// When each key was last used here, by id.
     used_at: Mutex<BTreeMap<String, Timestamp>>,
 }
 
 impl ApiKeys {
-    pub(super) fn new(
-        file: Option<String>,
-        login_ids: Option<String>,
-        directory: Arc<Directory>,
-        policies: Arc<Policies>,
-    ) -> Self {
-        Self { file, login_ids, directory, policies, used_at: Mutex::default() }
+    pub(crate) fn load(store: &Arc<RecordStore>, config: &AdminConfig) -> Result<Self, LoadError> {
+        Ok(Self {
+            store: store.clone(),
+            oidc: config.oidc.as_ref().map(Oidc::load).transpose()?,
+            file: file_key(config)?,
+            serves_dashboard: config.bind.is_some(),
+            used_at: Mutex::default(),
+        })
+    }
+
+    /// Checks the files that [`Self::load`] reads.
+    pub(crate) fn check(config: &AdminConfig) -> Result<(), LoadError> {
+        file_key(config)?;
+        config.oidc.as_ref().map(Oidc::load).transpose().map(drop)
     }
 
     /// The key or login with this id, unless it has ended.
     fn stored(&self, id: &str) -> Option<StoredKey> {
-        let is_current = !StoredKey::is_login(id) || self.login_ids.as_ref().is_some_and(|ids| id.starts_with(ids));
-        self.directory.unexpired(&StoredKey::record(id), clock::now()).filter(|_| is_current)
+        let is_current =
+            !StoredKey::is_login(id) || self.oidc.as_ref().is_some_and(|oidc| id.starts_with(&oidc.id_prefix));
+        self.store.directory.unexpired(&StoredKey::record(id), clock::now()).filter(|_| is_current)
     }
 
-    pub(super) const fn has_file(&self) -> bool {
+    pub(crate) const fn has_file(&self) -> bool {
         self.file.is_some()
     }
 
     pub fn has_keys(&self) -> bool {
-        self.has_file() || self.directory.keys(|keys| keys.count > 0)
+        self.has_file() || self.store.directory.keys(|keys| keys.count > 0)
     }
 
-    pub(super) fn used_at(&self, id: &str) -> Option<Timestamp> {
+    pub(crate) fn used_at(&self, id: &str) -> Option<Timestamp> {
         lock(&self.used_at).get(id).copied()
     }
 
     fn is_suspended(&self, principal: &Principal) -> bool {
-        principal.tenant.as_ref().is_some_and(|tenant| self.policies.is_suspended(tenant))
+        principal.tenant.as_ref().is_some_and(|tenant| self.store.local.policies.is_suspended(tenant))
     }
 
     /// Whether a principal would still be let in. Streams ask again and again.
@@ -189,7 +203,7 @@ impl ApiKeys {
     }
 
     /// Who has sent a request with this key.
-    pub fn authenticate(&self, key: Option<String>, is_local: bool) -> Result<Principal, Problem> {
+    pub fn authenticate(&self, key: Option<String>, is_local: bool) -> Answer<Principal> {
         let has_keys = self.has_keys();
         let owner = key.as_deref().and_then(|key| self.owner_of(key));
         match owner {

@@ -1,9 +1,10 @@
 //! API keys: list, add, revoke.
 
-use super::Answer;
-use crate::api_keys::{Permissions, hash, new_key};
+use super::{ApiKeys, Permissions, hash, new_key};
+use crate::Answer;
 use crate::calls::Call;
-use crate::{Control, deletion, replication};
+use crate::policies::was_deleted;
+use crate::records::{RecordStore, replication};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{Directory, Record};
 use bifro_api_types::keys::{CreatedKey, Key, KeyQuery, NewKey, Principal};
@@ -19,7 +20,7 @@ const NAME_BYTES_MAX: usize = 128;
 /// Keys of one tenant, so that it cannot use up the records of all.
 const TENANT_KEYS_MAX: usize = 1_000;
 
-calls! { LastUses = "last_uses" }
+calls! { ApiKeys: LastUses = "last_uses" }
 
 /// Up to `count` of the keys that `who` may see, in the order of their ids, from `from` on.
 fn visible(directory: &Directory, who: &Principal, from: &str, count: usize) -> Vec<(String, StoredKey)> {
@@ -33,12 +34,12 @@ fn visible(directory: &Directory, who: &Principal, from: &str, count: usize) -> 
 }
 
 pub async fn list_keys(
-    control: Arc<Control>,
+    store: Arc<RecordStore>,
     who: Principal,
     Paged(Nothing {}, paging): Paged<Nothing>,
 ) -> Answer<Page<Key>> {
-    let from: String = control.cursors.read("keys", paging.cursor.as_deref())?.unwrap_or_default();
-    let mut keys = visible(&control.directory, &who, &from, paging.limit() + 1).into_iter();
+    let from: String = store.local.cursors.read("keys", paging.cursor.as_deref())?.unwrap_or_default();
+    let mut keys = visible(&store.directory, &who, &from, paging.limit() + 1).into_iter();
     let show = |(id, StoredKey { name, role, tenant, created_at, created_by, .. })| Key {
         id,
         name,
@@ -50,19 +51,19 @@ pub async fn list_keys(
     };
     let mut items: Vec<_> = keys.by_ref().take(paging.limit()).map(show).collect();
     let (nodes, unanswered) =
-        control.call_all(LastUses(items.iter().map(|key| key.id.clone()).collect())).await.split();
+        store.peers.call_all(LastUses(items.iter().map(|key| key.id.clone()).collect())).await.split();
     nodes.for_each(|uses| items.iter_mut().zip(uses).for_each(|(key, at)| key.used_at = key.used_at.max(at)));
-    Ok(Page { items, next_cursor: keys.next().map(|(id, _)| control.cursors.write("keys", &id)), unanswered })
+    Ok(Page { items, next_cursor: keys.next().map(|(id, _)| store.local.cursors.write("keys", &id)), unanswered })
 }
 
 pub async fn add_key(
-    control: Arc<Control>,
+    store: Arc<RecordStore>,
     who: Principal,
     NewKey { name, role, tenant }: NewKey,
 ) -> Answer<CreatedKey> {
     let tenant = who.checked_scope(tenant)?;
-    if let Some(tenant) = tenant.as_deref().filter(|tenant| control.local.policies.is_deleted(tenant)) {
-        return Err(deletion::was_deleted(tenant));
+    if let Some(tenant) = tenant.as_deref().filter(|tenant| store.local.policies.is_deleted(tenant)) {
+        return Err(was_deleted(tenant));
     }
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         return Err(Problem::invalid(
@@ -72,14 +73,14 @@ pub async fn add_key(
     }
     let (id, key) = new_key("")?;
     let stored = StoredKey { name, role, tenant, hash: hash(&key), created_at: clock::now(), created_by: who.name };
-    if control.directory.keys(|keys| keys.has_name_of(&stored)) {
+    if store.directory.keys(|keys| keys.has_name_of(&stored)) {
         let detail = format!("a key is called {:?} already: revoke it, or choose another name", stored.name);
         return Err(Problem::conflict(detail).at("name"));
     }
     if stored
         .tenant
         .as_ref()
-        .is_some_and(|tenant| control.directory.keys(|keys| keys.ids_of(tenant).len()) >= TENANT_KEYS_MAX)
+        .is_some_and(|tenant| store.directory.keys(|keys| keys.ids_of(tenant).len()) >= TENANT_KEYS_MAX)
     {
         return Err(Problem::conflict(format!("a tenant has at most {TENANT_KEYS_MAX} keys: revoke some")));
     }
@@ -89,31 +90,32 @@ pub async fn add_key(
         return Err(Problem::conflict(detail).at("role"));
     }
     let record = Record::new(StoredKey::record(&id), &stored, None).by(who.tenant);
-    let unanswered = replication::write(&control, vec![record]).await?;
+    let unanswered = replication::write(&store, vec![record]).await?;
     Ok(CreatedKey { id, key, unanswered })
 }
 
-pub async fn revoke_key(control: Arc<Control>, who: Principal, KeyQuery { id }: KeyQuery) -> Answer<Changed> {
+pub async fn revoke_key(api_keys: Arc<ApiKeys>, who: Principal, KeyQuery { id }: KeyQuery) -> Answer<Changed> {
     let is_visible = |key: &StoredKey| who.tenant.is_none() || who.tenant == key.tenant;
-    let Some(key) = control.directory.get::<StoredKey>(&StoredKey::record(&id)).filter(is_visible) else {
-        let ends =
-            StoredKey::end_logins(&control.directory, clock::now(), |login| login.name == id && is_visible(login));
+    let Some(key) = api_keys.store.directory.get::<StoredKey>(&StoredKey::record(&id)).filter(is_visible) else {
+        let ends = StoredKey::end_logins(&api_keys.store.directory, clock::now(), |login| {
+            login.name == id && is_visible(login)
+        });
         if ends.is_empty() {
             return Err(Problem::not_found(format!("there is no key with the id {id:?}")).at("id"));
         }
         let ends = Vec::from_iter(ends.into_iter().map(|end| end.by(who.tenant.clone())));
-        return Ok(Changed::of(ends.len(), replication::write(&control, ends).await?));
+        return Ok(Changed::of(ends.len(), replication::write(&api_keys.store, ends).await?));
     };
     let is_last_admin =
-        key.is_cluster_admin() && control.directory.keys(|keys| keys.cluster_admins == 1 && keys.count > 1);
-    if is_last_admin && !StoredKey::is_login(&id) && !control.api_keys.has_file() {
+        key.is_cluster_admin() && api_keys.store.directory.keys(|keys| keys.cluster_admins == 1 && keys.count > 1);
+    if is_last_admin && !StoredKey::is_login(&id) && !api_keys.has_file() {
         return Err(Problem::conflict(
             "nobody could manage the remaining keys: add another admin first, or revoke them",
         ));
     }
     Ok(Changed::of(
         1,
-        replication::write(&control, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?,
+        replication::write(&api_keys.store, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?,
     ))
 }
 
@@ -125,7 +127,7 @@ impl Call for LastUses {
     const TIMEOUT: Duration = Duration::from_secs(1);
     type Answer = Vec<Option<Timestamp>>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        Ok(self.0.iter().map(|id| control.api_keys.used_at(id)).collect())
+    async fn run(self, api_keys: &Arc<ApiKeys>) -> Answer<Self::Answer> {
+        Ok(self.0.iter().map(|id| api_keys.used_at(id)).collect())
     }
 }

@@ -1,25 +1,36 @@
-//! This node, as the API sees it.
+//! This node, as the API sees it: its cells, its clock and its shards.
 
-use super::ApiMetrics;
-use super::clock::ClusterClock;
-use super::shards::Shards;
-use super::tasks::start_threads;
+mod cursors;
+pub(crate) mod metrics;
+pub(crate) mod shards;
+pub(crate) mod tasks;
+mod throttle;
+
+use self::cursors::Cursors;
+use self::metrics::ApiMetrics;
+use self::shards::Shards;
+use self::tasks::start_threads;
 use crate::cells::AdminState;
-use crate::tenants::Policies;
+use crate::policies::Policies;
 use bifro_access::auth::AuthPlane;
 use bifro_api_types::Problem;
 use bifro_broker::TenantRegistry;
+use bifro_core::config::{NodeConfig, StoreDurability};
 use bifro_core::event::Setting;
 use bifro_core::ids::NodeId;
 use bifro_core::ports::PortError;
 use bifro_core::settings::Resource;
+use bifro_events::clock::ClusterClock;
 use bifro_events::reports::Reporter;
 use bifro_transport::clock::Clock;
 use bifro_transport::limiter::Descriptors;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
+/// How long a start or a stop waits for a web service, or for other nodes.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 /// Shards for each thread that calls web services.
 const SHARDS_PER_WEBHOOK_THREAD: usize = 2;
 
@@ -39,21 +50,33 @@ pub struct Process {
 
 #[derive(Debug)]
 pub struct Local {
-    pub(super) state: AdminState,
-    pub(super) registry: Arc<TenantRegistry>,
+    pub state: AdminState,
+    /// None on a node without a disk.
+    pub data_dir: Option<PathBuf>,
+    pub(crate) cursors: Cursors,
+    pub(crate) registry: Arc<TenantRegistry>,
     pub policies: Arc<Policies>,
     pub clock: ClusterClock,
-    pub(super) shards: Shards,
+    pub(crate) shards: Shards,
     pub metrics: Arc<ApiMetrics>,
-    pub(super) reporter: Arc<Reporter>,
+    pub(crate) reporter: Arc<Reporter>,
     started: Instant,
     process: OnceLock<Process>,
     webhook_runtime: OnceLock<Handle>,
 }
 
 impl Local {
-    pub(super) fn new(state: AdminState, registry: Arc<TenantRegistry>, policies: Arc<Policies>, clock: Clock) -> Self {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        state: AdminState,
+        registry: Arc<TenantRegistry>,
+        policies: Arc<Policies>,
+        clock: Clock,
+    ) -> Self {
+        let is_durable = config.store.durability != StoreDurability::Volatile;
         Self {
+            data_dir: is_durable.then(|| PathBuf::from(&config.node.data_dir)),
+            cursors: Cursors::default(),
             shards: Shards::new(state.shards.clone(), state.metrics.len()),
             clock: ClusterClock::new(clock),
             reporter: Arc::new(Reporter::new(ClusterClock::new(clock), state.events.clone())),
@@ -67,18 +90,17 @@ impl Local {
         }
     }
 
-    pub(super) fn start(&self, process: Process) {
-        // A node starts once.
-        let _ = self.process.set(process);
+    pub(crate) fn start(&self, process: Process) {
+        self.process.set(process).expect("a node starts once");
     }
 
-    pub(super) fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         // Other nodes call this one before its shards run.
         let announced = || self.state.cluster.view().map_or(NodeId(0), |view| view.me.id);
         self.process.get().map_or_else(announced, |process| process.node)
     }
 
-    pub(super) fn nonce(&self) -> u64 {
+    pub(crate) fn nonce(&self) -> u64 {
         self.process.get().map_or(0, |process| process.nonce)
     }
 
@@ -95,13 +117,13 @@ impl Local {
     }
 
     /// The threads that call web services for logins, permissions and events.
-    pub(super) fn webhook_runtime(&self) -> &Handle {
+    pub(crate) fn webhook_runtime(&self) -> &Handle {
         let count = self.shards.all().len().div_ceil(SHARDS_PER_WEBHOOK_THREAD);
         self.webhook_runtime.get_or_init(|| start_threads("webhook", count))
     }
 
     /// Copies the load of authentication into the metrics.
-    pub(super) fn measure_logins(&self) {
+    pub(crate) fn measure_logins(&self) {
         let Some(usage) = self.auth().map(AuthPlane::usage) else { return };
         self.metrics.password_checks.set(usage.hashes_pending as u64);
         self.metrics.password_checks_refused.set(usage.hashes_refused);
@@ -111,12 +133,12 @@ impl Local {
         self.metrics.database_failures.set(usage.database_failures);
     }
 
-    pub(super) fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
 
     /// Why the storage has refused something of a tenant.
-    pub(super) fn refused(&self, tenant: &str, error: PortError) -> Problem {
+    pub(crate) fn refused(&self, tenant: &str, error: PortError) -> Problem {
         if error != PortError::QuotaExceeded {
             return Problem::unavailable("the storage is unavailable, so the outcome is unknown: try again");
         }

@@ -74,10 +74,10 @@ impl Backoff {
 
 /// Makes all readers of lists take those pauses.
 #[derive(Debug, Default)]
-pub(super) struct Throttle(tokio::sync::Mutex<Option<Backoff>>);
+pub(crate) struct Throttle(tokio::sync::Mutex<Option<Backoff>>);
 
 impl Throttle {
-    pub(super) async fn wait(&self, shards: usize) {
+    pub(crate) async fn wait(&self, shards: usize) {
         let Ok(mut pace) = tokio::time::timeout(WAIT_MAX, self.0.lock()).await else { return };
         let now = Reading::now();
         let pause = pace.get_or_insert_with(|| Backoff::new(now)).pause(now, shards);

@@ -1,11 +1,12 @@
 //! Loads [blobs](bifro_core::blob) to show messages, and stores those of a backup.
 
-use super::Answer;
+use crate::Answer;
 use crate::local::Local;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{BlobQuery, Queued, SavedBlob};
+use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
 use bifro_broker::AdminCommand;
 use bifro_core::admin::StoreCommand;
@@ -18,7 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A large payload for a backup.
-pub async fn read_blob(local: Arc<Local>, query: BlobQuery) -> Answer<SavedBlob> {
+pub async fn read_blob(local: Arc<Local>, _: Principal, query: BlobQuery) -> Answer<SavedBlob> {
     let bytes = load(&local, parse("id", &query.id)?).await?;
     Ok(SavedBlob { payload_base64: bytes.map(|bytes| STANDARD.encode(&*bytes)) })
 }
@@ -34,7 +35,7 @@ async fn load(local: &Local, id: BlobId) -> Answer<Option<BlobBytes>> {
 }
 
 /// As [`message::show`], but loads the blob first. If that is lost, the message is shown as truncated.
-pub(super) async fn show(local: &Local, view: MessageView<'_>, bytes_max: usize) -> Answer<ShownMessage> {
+pub(crate) async fn show(local: &Local, view: MessageView<'_>, bytes_max: usize) -> Answer<ShownMessage> {
     let bytes = match view.blob.filter(|_| bytes_max > 0) {
         Some(blob) => load(local, blob.id()).await?,
         None => None,
@@ -45,11 +46,11 @@ pub(super) async fn show(local: &Local, view: MessageView<'_>, bytes_max: usize)
 
 /// The blobs that this node has stored for one page of a backup.
 #[derive(Debug, Default)]
-pub(super) struct RestoredBlobs(BTreeSet<BlobId>);
+pub(crate) struct RestoredBlobs(BTreeSet<BlobId>);
 
 impl RestoredBlobs {
     /// Rebuilds a message. A node that cannot store its blob keeps the payload inside it.
-    pub(super) async fn rebuild(&mut self, local: &Local, tenant: &str, queued: &Queued) -> Answer<Arc<Message>> {
+    pub(crate) async fn rebuild(&mut self, local: &Local, tenant: &str, queued: &Queued) -> Answer<Arc<Message>> {
         let (shown, Some(name)) = (&queued.message, &queued.blob) else {
             return message::rebuild(&local.clock, &queued.message);
         };

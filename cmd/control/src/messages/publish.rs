@@ -1,10 +1,11 @@
 //! Publishes the messages of operators, and counts their receivers.
 
-use super::{Answer, can_delay};
-use crate::Control;
-use crate::api_keys::Permissions;
-use crate::calls::Call;
+use super::delayed::walk::can_delay;
+use crate::Answer;
+use crate::calls::{Call, Peers};
+use crate::keys::Permissions;
 use crate::local::Local;
+use crate::local::tasks::join_all;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::{Batch, NewMessage, Receipt, Receipts};
 use bifro_api_types::{Problem, Timestamp};
@@ -17,7 +18,6 @@ use bifro_core::timing::api::{SHARD_TIMEOUT, WORK_TIMEOUT};
 use bifro_events::clock;
 use bifro_events::message::{self, publisher};
 use bifro_mqtt::session::Published;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,23 +26,23 @@ use std::time::Duration;
 /// Messages in a batch at most.
 const BATCH_MAX: usize = 1_000;
 
-calls! { CountReceivers = "count_all_receivers" }
+calls! { Local: CountReceivers = "count_all_receivers" }
 
-pub async fn publish(control: Arc<Control>, who: Principal, new: NewMessage) -> Answer<Receipt> {
-    let mut receipt = deliver(&control, &[outgoing(&control.local, &who, new, &mut None).await?]).await.remove(0);
+pub async fn publish(peers: Arc<Peers>, who: Principal, new: NewMessage) -> Answer<Receipt> {
+    let mut receipt = deliver(&peers, &[outgoing(&peers.local, &who, new, &mut None).await?]).await.remove(0);
     receipt.problem.take().map_or(Ok(receipt), Err)
 }
 
-pub async fn publish_batch(control: Arc<Control>, who: Principal, batch: Batch) -> Answer<Receipts> {
+pub async fn publish_batch(peers: Arc<Peers>, who: Principal, batch: Batch) -> Answer<Receipts> {
     if batch.messages.len() > BATCH_MAX {
         return Err(Problem::invalid("messages", format!("a batch has at most {BATCH_MAX} messages: send several")));
     }
     let (mut messages, mut can_delay) = (Vec::new(), None);
     for (at, new) in batch.messages.into_iter().enumerate() {
-        let checked = outgoing(&control.local, &who, new, &mut can_delay).await;
+        let checked = outgoing(&peers.local, &who, new, &mut can_delay).await;
         messages.push(checked.map_err(|problem| problem.within(&format!("messages[{at}]")))?);
     }
-    let receipts = deliver(&control, &messages).await;
+    let receipts = deliver(&peers, &messages).await;
     Ok(Receipts { failed: receipts.iter().filter(|receipt| receipt.problem.is_some()).count(), receipts })
 }
 
@@ -55,10 +55,10 @@ impl Call for CountReceivers {
     /// For each pair, the fields of [`bifro_broker::Receivers`]. The third number is unused, but 0.5 expects it.
     type Answer = Vec<(u64, u64, u64, Vec<u64>)>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Self::Answer> {
         let count = async |(tenant, topic): &(String, String)| {
             let command = |reply| AdminCommand::Receivers(tenant.as_str().into(), topic.as_str().into(), reply);
-            let mut shards = control.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
+            let mut shards = local.shards.ask_all(SHARD_TIMEOUT, command).await?;
             let (clean, first) = (shards.iter().map(|shard| shard.clean).sum(), shards.swap_remove(0));
             Ok((clean, first.persistent, 0, first.groups))
         };
@@ -67,14 +67,14 @@ impl Call for CountReceivers {
 }
 
 /// Whether all nodes say that a topic has no subscriber.
-pub(super) async fn has_no_receiver(control: &Arc<Control>, tenant: &str, topic: &str) -> bool {
-    count_receivers(control, CountReceivers(vec![(tenant.to_owned(), topic.to_owned())])).await == Some(vec![0])
+pub(crate) async fn has_no_receiver(peers: &Peers, tenant: &str, topic: &str) -> bool {
+    count_receivers(peers, CountReceivers(vec![(tenant.to_owned(), topic.to_owned())])).await == Some(vec![0])
 }
 
 /// The number of receivers for each pair. `None` if a node has not answered.
-async fn count_receivers(control: &Arc<Control>, call: CountReceivers) -> Option<Vec<u64>> {
+async fn count_receivers(peers: &Peers, call: CountReceivers) -> Option<Vec<u64>> {
     let mut sums = vec![(0_u64, 0_u64, BTreeSet::<u64>::new()); call.0.len()];
-    let (nodes, unanswered) = control.call_all(call).await.split();
+    let (nodes, unanswered) = peers.call_all(call).await.split();
     if !unanswered.is_empty() {
         return None;
     }
@@ -88,7 +88,7 @@ async fn count_receivers(control: &Arc<Control>, call: CountReceivers) -> Option
 }
 
 /// Checks a message, and names its publisher.
-pub(super) fn prepare(local: &Local, who: &Principal, new: NewMessage) -> Result<(Client, Arc<Message>), Problem> {
+pub(crate) fn prepare(local: &Local, who: &Principal, new: NewMessage) -> Answer<(Client, Arc<Message>)> {
     let tenant = who.tenant(new.tenant.clone())?;
     let message = message::build(new, &local.policies.policy(&tenant).0, local.clock.now())?;
     Ok((publisher(&tenant, &who.name, message.view().topic), message))
@@ -122,14 +122,14 @@ async fn outgoing(local: &Local, who: &Principal, new: NewMessage, can: &mut Opt
 }
 
 /// All go through one shard, which keeps the order within each topic.
-async fn deliver(control: &Arc<Control>, messages: &[Outgoing]) -> Vec<Receipt> {
+async fn deliver(peers: &Peers, messages: &[Outgoing]) -> Vec<Receipt> {
     let target = |one: &Outgoing| (one.client.tenant.to_string(), one.topic.clone());
     let targets: Vec<_> = messages.iter().map(target).collect::<BTreeSet<_>>().into_iter().collect();
-    let counts = count_receivers(control, CountReceivers(targets.clone())).await.unwrap_or_default();
+    let counts = count_receivers(peers, CountReceivers(targets.clone())).await.unwrap_or_default();
     let receivers: BTreeMap<_, _> = targets.into_iter().zip(counts).collect();
     let send = |one: &Outgoing| {
         let (client, message) = (one.client.clone(), one.message.clone());
-        control.local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
+        peers.local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
     };
     let outcomes = join_all(messages.iter().map(send).collect::<Vec<_>>()).await;
     let receipt = |(message, outcome): (&Outgoing, _)| Receipt {
@@ -137,7 +137,7 @@ async fn deliver(control: &Arc<Control>, messages: &[Outgoing]) -> Vec<Receipt> 
         receivers: receivers.get(&target(message)).copied(),
         problem: match outcome {
             Ok(Published::Done { .. }) => None,
-            Ok(Published::Failed(error)) => Some(control.local.refused(&message.client.tenant, error)),
+            Ok(Published::Failed(error)) => Some(peers.local.refused(&message.client.tenant, error)),
             Err(_) => Some(Problem::unavailable("not all receivers have taken the message in time; some may have it")),
         },
     };

@@ -2,13 +2,12 @@
 //!
 //! A shard of this node listens for the reply before the command is published.
 
-use super::Answer;
-use super::messages::{has_no_receiver, prepare};
-use crate::Control;
-use crate::api_keys::Permissions;
+use super::publish::{has_no_receiver, prepare};
+use crate::Answer;
+use crate::calls::Peers;
+use crate::keys::{ApiKeys, Permissions};
 use crate::local::Local;
-use crate::selector::ANY_TOPIC;
-use crate::tasks::spawn;
+use crate::local::tasks::spawn;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_access::turns::Turn;
@@ -24,6 +23,7 @@ use bifro_core::message::{Message, MessageView};
 use bifro_core::tenant::TenantName;
 use bifro_core::timing::api::{REPLY_TIMEOUT, REPLY_TIMEOUT_MAX};
 use bifro_events::message;
+use bifro_events::selection::ANY_TOPIC;
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::session::Published;
 use bifro_mqtt::topic::{check_filter, filter_matches};
@@ -43,13 +43,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// `admit` gets the tenant, the bytes of the command and the timeout. Its turn is held while the request waits.
 pub async fn send_request(
-    control: &Arc<Control>,
+    peers: &Peers,
+    api_keys: &ApiKeys,
     who: &Principal,
     new: NewRequest,
-    admit: impl FnOnce(&TenantName, usize, Duration) -> Answer<Turn>,
+    admit: &(dyn Fn(&TenantName, usize, Duration) -> Answer<Turn> + Sync),
 ) -> Answer<Replied> {
     who.tenant(new.tenant.clone())?;
-    let (local, id) = (&control.local, id_of(&new)?);
+    let (local, id) = (&peers.local, id_of(&new)?);
     let timeout = new.timeout_s.map_or(REPLY_TIMEOUT, |seconds| Duration::from_secs(seconds.into()));
     if timeout.is_zero() || timeout > REPLY_TIMEOUT_MAX {
         return Err(Problem::invalid("timeout_s", format!("give 1 to {} seconds", REPLY_TIMEOUT_MAX.as_secs())));
@@ -65,13 +66,13 @@ pub async fn send_request(
     };
     let (client, command) = prepare(local, who, command(new, &id, &reply_topic, timeout)?)?;
     // A command with QoS 0 would vanish, and its caller wait in vain.
-    if let Some(why) = control.state().cluster.why_unfit() {
+    if let Some(why) = local.state.cluster.why_unfit() {
         return Err(Problem::unavailable(format!("nothing was sent, so use another node: {why}")));
     }
     let _turn = admit(&client.tenant, command.footprint_bytes(), timeout)
         .inspect_err(|_| local.metrics.replies_refused.add(1))?;
     // Otherwise the request's own listener would count as a subscriber.
-    if filter_matches(&filter, command.topic()) && has_no_receiver(control, &client.tenant, command.topic()).await {
+    if filter_matches(&filter, command.topic()) && has_no_receiver(peers, &client.tenant, command.topic()).await {
         return Err(nobody_listens(&command));
     }
     let (tenant, id_place) = (client.tenant.clone(), Box::new(place));
@@ -83,7 +84,7 @@ pub async fn send_request(
         let detail = format!("no reply{awaited} has come on {topic:?} in {seconds} s: the command may have run");
         return Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail));
     };
-    if !control.api_keys.still_admits(who) {
+    if !api_keys.still_admits(who) {
         return Err(Problem::forbidden("the key has ended while the request waited"));
     }
     let elapsed_ms = began.elapsed().as_millis() as u64;

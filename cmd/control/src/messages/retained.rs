@@ -1,15 +1,12 @@
 //! Retained messages: list, read, set and delete them. None of that is delivered to subscribers.
 
-use super::Answer;
-use super::messages::prepare;
-use crate::Control;
-use crate::api_keys::Permissions;
+use super::publish::prepare;
+use crate::Answer;
+use crate::calls::walk::{PAGE_BYTES, PAGE_TIME};
 use crate::calls::{Call, Member, Peers};
-use crate::deletion::Erasure;
+use crate::keys::Permissions;
 use crate::local::Local;
-use crate::selector::ANY_TOPIC;
-use crate::tasks::join_all;
-use crate::walk::{PAGE_BYTES, PAGE_TIME};
+use crate::local::tasks::join_all;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::NewMessage;
 use bifro_api_types::request::Paged;
@@ -22,6 +19,7 @@ use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::message::{self, PREVIEW_BYTES};
+use bifro_events::selection::ANY_TOPIC;
 use bifro_mqtt::topic::{check_filter, check_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -30,47 +28,47 @@ use std::time::{Duration, Instant};
 /// Messages that are deleted at once.
 const DELETED_AT_ONCE: usize = 1_000;
 
-calls! { ReadRetained = "read_retained" }
+calls! { Local: ReadRetained = "read_retained" }
 
-pub(super) fn checked(filter: Option<String>) -> Result<Option<String>, Problem> {
+pub(crate) fn checked(filter: Option<String>) -> Answer<Option<String>> {
     let check =
         |filter: &str| check_filter(filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()));
     filter.as_deref().map_or(Ok(()), check).map(|()| filter)
 }
 
 pub async fn list_retained(
-    control: Arc<Control>,
+    peers: Arc<Peers>,
     who: Principal,
     Paged(query, paging): Paged<FilterQuery>,
 ) -> Answer<Page<Retained>> {
     let (tenant, filter) = (who.tenant(query.tenant)?, checked(query.filter)?);
-    let from = control.cursors.read("retained", paging.cursor.as_deref())?.unwrap_or_default();
+    let from = peers.local.cursors.read("retained", paging.cursor.as_deref())?.unwrap_or_default();
     let read = ReadRetained { tenant, filter, from, limit: paging.limit(), payload_bytes_max: PREVIEW_BYTES };
-    let (items, next) = call_retain_node(&control, read).await?;
-    Ok(control.cursors.page("retained", items, next))
+    let (items, next) = call_retain_node(&peers, read).await?;
+    Ok(peers.local.cursors.page("retained", items, next))
 }
 
-pub async fn delete_matching(control: Arc<Control>, who: Principal, query: DeleteQuery) -> Answer<Deleted> {
+pub async fn delete_matching(peers: Arc<Peers>, who: Principal, query: DeleteQuery) -> Answer<Deleted> {
     let (tenant, filter, dry_run) =
         (who.tenant(query.tenant)?, checked(Some(query.filter))?, query.dry_run.unwrap_or(true));
     // A dry run's cursor would make the deletion skip what was counted.
     let list = if dry_run { "matching" } else { "deleted" };
-    let mut next = Some(control.cursors.read(list, query.cursor.as_deref())?.unwrap_or_default());
+    let mut next = Some(peers.local.cursors.read(list, query.cursor.as_deref())?.unwrap_or_default());
     let (began, mut count, mut topics) = (Instant::now(), 0, Vec::new());
     while let Some(from) = next.take_if(|_| began.elapsed() < PAGE_TIME) {
         let found;
-        (found, next) = call_retain_node(&control, ReadRetained::to_delete(&tenant, filter.clone(), from)).await?;
+        (found, next) = call_retain_node(&peers, ReadRetained::to_delete(&tenant, filter.clone(), from)).await?;
         if !dry_run {
-            clear_retained(&control.local, &who.name, &tenant, &found).await?;
+            clear_retained(&peers.local, &who.name, &tenant, &found).await?;
         }
         count += found.len();
         topics.extend(found.into_iter().map(|retained| retained.message.topic).take(10 - topics.len()));
     }
-    Ok(Deleted { dry_run, count, topics, next_cursor: next.map(|topic| control.cursors.write(list, &topic)) })
+    Ok(Deleted { dry_run, count, topics, next_cursor: next.map(|topic| peers.local.cursors.write(list, &topic)) })
 }
 
-pub async fn read_retained(control: Arc<Control>, who: Principal, query: TopicQuery) -> Answer<Retained> {
-    find_retained(&control, who.tenant(query.tenant)?, query.topic, usize::MAX).await
+pub async fn read_retained(peers: Arc<Peers>, who: Principal, query: TopicQuery) -> Answer<Retained> {
+    find_retained(&peers, who.tenant(query.tenant)?, query.topic, usize::MAX).await
 }
 
 pub async fn set_retained(local: Arc<Local>, who: Principal, mut new: NewMessage) -> Answer<Changed> {
@@ -86,15 +84,15 @@ pub async fn set_retained(local: Arc<Local>, who: Principal, mut new: NewMessage
     retain(&local, vec![(client, message)]).await.map(|()| Changed::of(1, Vec::new()))
 }
 
-pub async fn delete_retained(control: Arc<Control>, who: Principal, query: TopicQuery) -> Answer<Changed> {
+pub async fn delete_retained(peers: Arc<Peers>, who: Principal, query: TopicQuery) -> Answer<Changed> {
     let tenant = who.tenant(query.tenant)?;
-    let found = find_retained(&control, tenant.clone(), query.topic, 0).await?;
-    clear_retained(&control.local, &who.name, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
+    let found = find_retained(&peers, tenant.clone(), query.topic, 0).await?;
+    clear_retained(&peers.local, &who.name, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
 }
 
 /// Reads messages in the order of their topics.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct ReadRetained {
+pub(crate) struct ReadRetained {
     tenant: String,
     filter: Option<String>,
     from: String,
@@ -104,7 +102,7 @@ struct ReadRetained {
 
 impl ReadRetained {
     /// One step of a deletion, which needs no payloads.
-    fn to_delete(tenant: &str, filter: Option<String>, from: String) -> Self {
+    pub(crate) fn to_delete(tenant: &str, filter: Option<String>, from: String) -> Self {
         Self { tenant: tenant.to_owned(), filter, from, limit: DELETED_AT_ONCE, payload_bytes_max: 0 }
     }
 }
@@ -114,19 +112,18 @@ impl Call for ReadRetained {
     /// The messages, and the topic at which they go on.
     type Answer = (Vec<Retained>, Option<String>);
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Self::Answer> {
         let (began, mut items, mut bytes, mut next) = (Instant::now(), Vec::new(), 0, Some(self.from.into()));
         while let Some(from) = next.take_if(|_| items.len() < self.limit && began.elapsed() < PAGE_TIME) {
             let slice =
-                scan_retained(&control.local, &self.tenant, self.filter.as_deref(), from, self.limit - items.len())
-                    .await?;
+                scan_retained(local, &self.tenant, self.filter.as_deref(), from, self.limit - items.len()).await?;
             next = slice.next;
             for (RetainedMessage { message, publisher }, _) in slice.items {
                 let is_late = !items.is_empty() && began.elapsed() >= PAGE_TIME;
                 if items.len() == self.limit || bytes >= PAGE_BYTES || is_late {
                     return Ok((items, Some(message.view().topic.to_owned())));
                 }
-                let message = super::blobs::show(&control.local, message.view(), self.payload_bytes_max).await?;
+                let message = super::blobs::show(local, message.view(), self.payload_bytes_max).await?;
                 bytes += message.text_bytes() + publisher.client_id.len() + publisher.user.len();
                 items.push(Retained {
                     message,
@@ -140,13 +137,13 @@ impl Call for ReadRetained {
 }
 
 /// One slice of this node's copy, sorted and without gaps.
-pub(super) async fn scan_retained(
+pub(crate) async fn scan_retained(
     local: &Local,
     tenant: &str,
     filter: Option<&str>,
     from: Box<str>,
     limit: usize,
-) -> Result<Slice<Versioned, Box<str>>, Problem> {
+) -> Answer<Slice<Versioned, Box<str>>> {
     let Some(tenant) = local.registry.find(tenant) else { return Ok(Slice { items: Vec::new(), next: None }) };
     local.shards.pace().await;
     let scan = &RetainedScan { tenant: tenant.idx, filter: filter.map(Box::from), from, limit };
@@ -162,7 +159,7 @@ pub(super) async fn scan_retained(
 }
 
 /// The live nodes that have a copy of the retained messages, this one first.
-pub(super) fn retain_nodes(peers: &Peers) -> Result<Vec<Member>, Problem> {
+pub(crate) fn retain_nodes(peers: &Peers) -> Answer<Vec<Member>> {
     let mut retain_nodes: Vec<_> = peers.members().0.into_iter().filter(|member| member.keeps_retained).collect();
     bifro_core::sort::by_key(&mut retain_nodes, |member| member.remote.is_some());
     if retain_nodes.is_empty() {
@@ -173,19 +170,19 @@ pub(super) fn retain_nodes(peers: &Peers) -> Result<Vec<Member>, Problem> {
 }
 
 /// Runs a call on the first of them that answers.
-async fn call_retain_node<C: Call>(control: &Arc<Control>, call: C) -> Result<C::Answer, Problem> {
-    let retain_nodes = retain_nodes(&control.peers)?;
-    let mut outcome = control.call(&retain_nodes[0], call.clone()).await;
+async fn call_retain_node<C: Call>(peers: &Peers, call: C) -> Answer<C::Answer> {
+    let retain_nodes = retain_nodes(peers)?;
+    let mut outcome = peers.call(&retain_nodes[0], call.clone()).await;
     for retain_node in &retain_nodes[1..] {
         if outcome.as_ref().is_err_and(Problem::is_temporary) {
-            outcome = control.call(retain_node, call.clone()).await;
+            outcome = peers.call(retain_node, call.clone()).await;
         }
     }
     outcome
 }
 
 /// Stores messages, or clears their topics if they are empty.
-pub(super) async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>) -> Result<(), Problem> {
+pub(crate) async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>) -> Answer<()> {
     let send =
         |(client, message)| local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Retain(client, message, reply));
     let sent: Vec<_> = messages.iter().cloned().map(send).collect();
@@ -193,37 +190,14 @@ pub(super) async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>)
     outcomes.try_for_each(|(outcome, (client, _))| outcome?.map_err(|error| local.refused(&client.tenant, error)))
 }
 
-async fn clear_retained(local: &Local, by: &str, tenant: &str, found: &[Retained]) -> Result<(), Problem> {
+pub(crate) async fn clear_retained(local: &Local, by: &str, tenant: &str, found: &[Retained]) -> Answer<()> {
     let empty = |topic: &str| (message::publisher(tenant, by, topic), message::plain(topic, &[]));
     retain(local, found.iter().map(|retained| empty(&retained.message.topic)).collect()).await
 }
 
-/// Clears all that any node has of a tenant. Returns how many messages it has found.
-pub(crate) async fn erase_retained(control: &Arc<Control>, erasure: &Erasure<'_>) -> Answer<usize> {
-    let (tenant, mut count) = (erasure.tenant, 0);
-    for node in retain_nodes(&control.peers)? {
-        let mut next = Some(String::new());
-        while let Some(from) = next {
-            let found;
-            (found, next) = control.call(&node, ReadRetained::to_delete(tenant, None, from)).await?;
-            if !erasure.goes_on().await? {
-                return Ok(0);
-            }
-            clear_retained(&control.local, "", tenant, &found).await?;
-            count += found.len();
-        }
-    }
-    Ok(count)
-}
-
-async fn find_retained(
-    control: &Arc<Control>,
-    tenant: String,
-    topic: String,
-    payload_bytes_max: usize,
-) -> Answer<Retained> {
+async fn find_retained(peers: &Peers, tenant: String, topic: String, payload_bytes_max: usize) -> Answer<Retained> {
     check_name(&topic, &ANY_TOPIC).map_err(|error| Problem::invalid("topic", error.to_string()))?;
     let missing = Problem::not_found(format!("the tenant {tenant:?} has no retained message for {topic:?}"));
     let read = ReadRetained { tenant, filter: Some(topic), from: String::new(), limit: 1, payload_bytes_max };
-    call_retain_node(control, read).await?.0.pop().ok_or(missing)
+    call_retain_node(peers, read).await?.0.pop().ok_or(missing)
 }

@@ -2,10 +2,10 @@
 //! `[tenant.NAME]`, `admin.tenants_url`, the API.
 
 mod file;
-pub(crate) mod screen;
 
 use self::file::ConfiguredTenants;
-use crate::lock;
+use bifro_access::lock;
+use bifro_api_types::Problem;
 use bifro_broker::{TenantPolicy, TenantRegistry};
 use bifro_config::{self as config, Lines, Loaded, Source};
 use bifro_core::limits::FORWARDED_PAYLOAD_MAX;
@@ -27,6 +27,12 @@ pub(crate) const SUSPENDED: &str = "suspended";
 
 /// A key, and what is wrong with its value.
 type InvalidSetting = (String, String);
+
+/// The refusal of a change to a deleted tenant.
+pub(crate) fn was_deleted(tenant: &str) -> Problem {
+    let detail = format!("the tenant {tenant:?} was deleted: create it again with `bifroctl tenants create`");
+    Problem::conflict(detail).at("tenant")
+}
 
 /// Turns a table `quota` into keys with a dot.
 pub fn flatten(table: Map<String, Value>) -> Overrides {
@@ -65,6 +71,8 @@ fn values(settings: &TenantSettings, quota: &QuotaLimits) -> Overrides {
 pub struct Policies {
     layers: RwLock<Layers>,
     is_clustered: bool,
+    /// `admin.admit_unknown_tenants`.
+    pub(crate) admits_unknown_tenants: bool,
     /// Held by a reload until its settings are on their way to the shards, so that they cannot overtake newer ones.
     updating: Mutex<()>,
 }
@@ -137,7 +145,12 @@ impl Policies {
         let (file, lines) = (ConfiguredTenants::of(&loaded.config), loaded.lines.clone());
         let (fetched, set, plans) = Default::default();
         let layers = RwLock::new(Layers { file, lines, fetched, set, plans });
-        Self { layers, is_clustered: loaded.config.cluster.is_some(), updating: Mutex::default() }
+        Self {
+            layers,
+            is_clustered: loaded.config.cluster.is_some(),
+            admits_unknown_tenants: loaded.config.admin.admit_unknown_tenants,
+            updating: Mutex::default(),
+        }
     }
 
     /// Takes a reloaded file. Nothing else changes settings until the guard is dropped.
@@ -166,7 +179,7 @@ impl Policies {
             false => self.write().plans.insert(plan.to_owned(), overrides),
         };
         let on_plan = registry.all().into_iter().filter(|tenant| tenant.settings.plan == plan);
-        on_plan.map(|tenant| tenant.name.to_string()).filter(|name| registry.refresh(name)).collect()
+        refresh(registry, on_plan.map(|tenant| tenant.name.to_string()).collect())
     }
 
     pub fn plans(&self) -> BTreeMap<String, Overrides> {
@@ -226,7 +239,7 @@ impl Policies {
             let (old, new) = (std::mem::replace(&mut layers.fetched, fetched), &layers.fetched);
             old.keys().chain(new.keys()).filter(|&name| old.get(name) != new.get(name)).cloned().collect()
         };
-        changed.into_iter().filter(|name| registry.refresh(name)).collect()
+        refresh(registry, changed.into_iter().collect())
     }
 
     /// Checks what `admin.tenants_url` gives for a tenant.
@@ -320,6 +333,18 @@ impl Policies {
     fn write(&self) -> RwLockWriteGuard<'_, Layers> {
         self.layers.write().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Gives tenants their new settings. Returns those of which the shards must be told.
+fn refresh(registry: &TenantRegistry, tenants: Vec<String>) -> Vec<String> {
+    let mut changed = Vec::new();
+    for tenant in tenants {
+        let is_changed = registry.refresh(&tenant);
+        if is_changed {
+            changed.push(tenant);
+        }
+    }
+    changed
 }
 
 /// Checks values by loading them as a file.

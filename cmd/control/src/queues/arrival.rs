@@ -8,8 +8,11 @@
 
 use super::catalog::Catalog;
 use super::{OVERTAKEN, QueueKey, Queues};
-use crate::{Control, clock, lock, pauses};
+use crate::Answer;
+use crate::records::pauses;
+use bifro_access::lock;
 use bifro_api_types::{Problem, Timestamp};
+use bifro_events::clock;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,10 +30,10 @@ pub(super) struct Thaw {
     before: Arc<Catalog>,
 }
 
-impl Queues {
-    /// Call it before the node takes records that it has missed in a freeze.
-    pub(crate) fn note_thaw(&self) {
-        *lock(&self.thaw) = Some(Thaw { at: Instant::now(), date: clock::now(), before: self.catalog() });
+impl Thaw {
+    /// `before` is the catalog without the records that the node has missed.
+    pub(super) fn now(before: Arc<Catalog>) -> Self {
+        Self { at: Instant::now(), date: clock::now(), before }
     }
 }
 
@@ -44,11 +47,11 @@ pub struct Arrival {
 }
 
 impl Arrival {
-    pub fn now(control: &Control) -> Self {
+    pub fn now(queues: &Queues) -> Self {
         // In this order, a freeze either comes after the date or is noticed.
-        let (date, known) = (clock::now(), control.queues.catalog());
-        pauses::count(control);
-        Self { date, known, thaw: lock(&control.queues.thaw).clone().filter(|thaw| thaw.at.elapsed() < DISTRUSTED_FOR) }
+        let (date, known) = (clock::now(), queues.catalog());
+        pauses::count(&queues.store);
+        Self { date, known, thaw: lock(&queues.thaw).clone().filter(|thaw| thaw.at.elapsed() < DISTRUSTED_FOR) }
     }
 
     /// Whether the request may be much older than its date.
@@ -57,7 +60,7 @@ impl Arrival {
     }
 
     /// Refuses the request if this revision of its queue may be newer.
-    pub(crate) fn check(&self, key: &QueueKey, revision: u64) -> Result<(), Problem> {
+    pub(crate) fn check(&self, key: &QueueKey, revision: u64) -> Answer<()> {
         if self.thaw.as_ref().is_some_and(|thaw| thaw.before.revision(key) < revision && revision <= thaw.date.0) {
             return Err(Problem::conflict(LATE));
         }

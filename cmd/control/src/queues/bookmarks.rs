@@ -1,6 +1,6 @@
 //! Where a node stands in work that takes several requests. If a bookmark is lost, the work begins again, harmlessly.
 
-use crate::lock;
+use bifro_access::lock;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

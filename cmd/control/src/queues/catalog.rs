@@ -9,7 +9,6 @@
 //! Until a node is removed, only that node withdraws its declaration, so a queue goes on while the node is away. A
 //! withdrawn declaration is `false`. Of several declarations of one queue, the newest holds.
 
-use crate::clock;
 use crate::local::Local;
 use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
 use bifro_api_types::connectors::ConnectorConfig;
@@ -19,6 +18,7 @@ use bifro_config::secrets;
 use bifro_connect::group;
 use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;
+use bifro_events::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -2,7 +2,6 @@
 
 use super::readers::{Link, Part};
 use super::status::full_queue;
-use crate::message;
 use bifro_api_types::Timestamp;
 use bifro_broker::{AdminCommand, TenantPolicy};
 use bifro_connect::{Backoff, CONNECTOR_CLIENT_PREFIX, Fault, Inlet};
@@ -11,6 +10,7 @@ use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::queue::{PartitionEntry, PartitionOp, connector_key};
 use bifro_core::settings::TenantSettings;
 use bifro_core::timing::api::WORK_TIMEOUT;
+use bifro_events::message;
 use bifro_mqtt::session::Published;
 use bifro_mqtt::topic::{TopicLimits, check_name};
 use futures_util::future::{BoxFuture, join_all};
@@ -55,7 +55,7 @@ impl Publisher {
         let view = MessageView {
             properties,
             retain: entry.retain && settings.retain_enabled,
-            expiry_at: entry.expires_at_us.map(|at| self.link.control.local.clock.instant(Timestamp(at / 1_000))),
+            expiry_at: entry.expires_at_us.map(|at| self.link.queues.local.clock.instant(Timestamp(at / 1_000))),
             ..MessageView::new(topic, payload, qos, connector_key(&self.link.partition.id.queue))
         };
         Ok((if topic.starts_with('$') { sender(&self.link, topic) } else { self.sender.clone() }, view.to_message()))
@@ -63,7 +63,7 @@ impl Publisher {
 
     /// Publishes through one shard, which keeps the order. Returns how many are acknowledged, from the first on.
     async fn send(&self, messages: &[(Client, Arc<Message>)]) -> (usize, Option<Fault>) {
-        let (local, partition) = (&self.link.control.local, &self.link.partition);
+        let (local, partition) = (&self.link.queues.local, &self.link.partition);
         let shard = connector_key(&partition.id.queue).0 as usize % local.shards.all().len();
         let send = |(client, message)| {
             local.shards.ask(shard, WORK_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
@@ -79,16 +79,16 @@ impl Publisher {
 
     /// Why a message would be refused. Queues are asked only after a failure.
     async fn obstacle(&self, topic: &str, has_failed: bool) -> Option<Fault> {
-        let Link { control, partition, .. } = &*self.link;
-        if control.local.policies.policy(&partition.tenant).0.suspended {
+        let Link { queues, partition, .. } = &*self.link;
+        if queues.local.policies.policy(&partition.tenant).0.suspended {
             return Some(Fault::Standing("nothing comes in while the tenant is suspended".to_owned()));
         }
-        let full = if has_failed { full_queue(control, &partition.queue(), topic).await } else { None };
+        let full = if has_failed { full_queue(queues, &partition.queue(), topic).await } else { None };
         full.map(|name| Fault::passing(format!("what comes in waits, because the queue {name:?} is full")))
     }
 
     async fn publish_all(&self, entries: &[PartitionEntry<'_>]) {
-        let settings = self.link.control.local.policies.policy(&self.link.partition.tenant).0;
+        let settings = self.link.queues.local.policies.policy(&self.link.partition.tenant).0;
         let mut messages = Vec::with_capacity(entries.len());
         for entry in entries {
             match self.prepare(entry, &settings) {
@@ -122,7 +122,7 @@ impl Publisher {
 
 impl Inlet for Publisher {
     fn check(&self, entry: &PartitionEntry<'_>) -> Result<(), String> {
-        let settings = self.link.control.local.policies.policy(&self.link.partition.tenant).0;
+        let settings = self.link.queues.local.policies.policy(&self.link.partition.tenant).0;
         if entry.retain && !settings.retain_enabled {
             return Err("it cannot be retained: set the tenant's retain_enabled, or remove retain".to_owned());
         }

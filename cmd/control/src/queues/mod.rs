@@ -9,36 +9,32 @@
 mod admission;
 mod arrival;
 mod bookmarks;
-pub(super) mod catalog;
+pub(crate) mod catalog;
 mod inlet;
 mod opening;
+pub mod operations;
 mod partitions;
 mod pools;
 mod readers;
-pub(super) mod relayout;
+pub(crate) mod relayout;
 mod replay;
 mod restore;
 pub mod status;
 mod upkeep;
 mod workers;
 
-pub(super) use admission::admit;
-pub use arrival::Arrival;
-pub use catalog::QueueKey;
-pub use partitions::{PartitionKey, change, note_of, read};
-pub use replay::Replay;
-pub(super) use restore::restore;
-pub(super) use upkeep::establish;
-pub use workers::skip_job;
-
-use super::calls::Served;
-use super::local::Local;
-use super::tasks::spawn;
-use super::{Control, clock, lock, replication};
+use crate::Answer;
+use crate::calls::{Peers, Served, joined};
 use crate::cells::Phase;
-use crate::cluster::upgrade::older_members;
+use crate::local::Local;
+use crate::local::tasks::spawn;
+use crate::records::accounts::Writers;
+use crate::records::{Follower, RecordStore, replication};
+
+pub use arrival::Arrival;
 use bifro_access::auth::LoadError;
-use bifro_access::directory::{Directory, Record};
+use bifro_access::directory::Record;
+use bifro_access::lock;
 use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
 use bifro_broker::{AdminCommand, QueueHooks, TenantPolicy};
@@ -52,16 +48,23 @@ use bifro_core::queue::{LogKind, PRESENCE_PREFIX, QueueSelector};
 use bifro_core::ranges::Placement;
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::timing::api::{QUEUE_REST_MAX, SHARD_TIMEOUT};
+use bifro_events::clock;
 use bifro_events::reports::Hooks;
 use bookmarks::Bookmarks;
 use catalog::Catalog;
+pub use catalog::QueueKey;
 use futures_util::{StreamExt, stream};
 use partitions::Led;
+
+pub(crate) use partitions::{PartitionKey, note_of, read};
+
+pub(crate) use restore::restore;
 use status::{Condition, Status};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
+pub(crate) use upkeep::establish;
 
 /// The time between two rounds, and that time while there is no queue.
 const ROUND: Duration = Duration::from_millis(500);
@@ -70,26 +73,35 @@ const IDLE_ROUND: Duration = Duration::from_secs(10);
 /// A round visits every partition that this node leads. With thousands of them, rounds are rarer, whatever happens.
 const REST_PER_PARTITION: Duration = Duration::from_micros(500);
 
-pub(super) const NEEDS_READER: &str =
+pub(crate) const NEEDS_READER: &str =
     "no live node can run the connector: one needs roles.connector, and the newest declaration in its file";
 
-pub(super) const NEEDS_DISK: &str =
+pub(crate) const NEEDS_DISK: &str =
     "a queue is kept on disk, so it cannot be used with --volatile or store.durability = \"volatile\"";
 
-pub(super) const OVERTAKEN: &str = "another request has changed the queue in the meantime: check it, and try again";
+pub(crate) const OVERTAKEN: &str = "another request has changed the queue in the meantime: check it, and try again";
 
-pub(super) fn calls() -> Vec<Served> {
-    let of_partitions = [partitions::calls(), pools::calls(), status::calls(), upkeep::calls()];
-    [of_partitions.concat(), admission::calls(), readers::calls(), workers::calls()].concat()
+pub(crate) fn calls(queues: &Arc<Queues>) -> Vec<Served> {
+    joined([
+        admission::calls(queues),
+        operations::connectors::calls(queues),
+        partitions::calls(queues),
+        pools::calls(queues),
+        readers::calls(queues),
+        status::calls(queues),
+        upkeep::calls(queues),
+        workers::calls(queues),
+    ])
 }
 
 /// What a node keeps for queues.
 pub struct Queues {
-    pub(super) local: Arc<Local>,
-    pub(super) directory: Arc<Directory>,
+    pub(crate) local: Arc<Local>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) store: Arc<RecordStore>,
     /// What this node's file declares.
     file: Mutex<Arc<BTreeMap<QueueKey, Definition>>>,
-    pub(super) runs_connectors: bool,
+    pub(crate) runs_connectors: bool,
     catalog: Mutex<Arc<Catalog>>,
     /// What the shards were told of [`presence_tenants`], if anything.
     hooks: tokio::sync::Mutex<Option<Option<BTreeSet<String>>>>,
@@ -99,7 +111,7 @@ pub struct Queues {
     /// By log, and by the revision of its queue.
     restores: Bookmarks<(PartitionKey, LogKind, u64), restore::Index>,
     thaw: Mutex<Option<arrival::Thaw>>,
-    declarers: super::accounts::Writers,
+    declarers: Writers,
     readers: readers::Readers,
     workers: workers::Workers,
     /// The readers of the partitions that this node leads.
@@ -107,18 +119,31 @@ pub struct Queues {
     /// Those partitions in the last round.
     statuses: Mutex<Arc<[Status]>>,
     /// Begins the next round at once.
-    pub(super) wake: Notify,
+    pub(crate) wake: Notify,
+}
+
+impl Follower for Queues {
+    fn note_thaw(&self) {
+        *lock(&self.thaw) = Some(arrival::Thaw::now(self.catalog()));
+    }
+
+    fn note_records(&self, new: &[Record]) {
+        if new.iter().any(|record| record.key.starts_with(catalog::RECORDS)) {
+            self.wake.notify_one();
+        }
+    }
 }
 
 impl Queues {
-    pub(super) fn new(loaded: &Loaded, local: Arc<Local>, directory: Arc<Directory>) -> Result<Self, LoadError> {
+    pub(crate) fn new(store: &Arc<RecordStore>, loaded: &Loaded) -> Result<Self, LoadError> {
         Self::check(loaded)?;
         let (file, catalog, hooks, placement, declarers, readers, workers, conditions, statuses, wake) =
             Default::default();
         let queues = Self {
             runs_connectors: loaded.config.roles.connector,
-            local,
-            directory,
+            local: store.local.clone(),
+            peers: store.peers.clone(),
+            store: store.clone(),
             file,
             catalog,
             hooks,
@@ -138,7 +163,7 @@ impl Queues {
         Ok(queues)
     }
 
-    pub(super) fn check(loaded: &Loaded) -> Result<(), LoadError> {
+    pub(crate) fn check(loaded: &Loaded) -> Result<(), LoadError> {
         let has_no_disk =
             loaded.config.store.durability == StoreDurability::Volatile && loaded.config.cluster.is_none();
         if has_no_disk && loaded.queues.definitions().next().is_some() {
@@ -156,19 +181,19 @@ impl Queues {
         Ok(())
     }
 
-    pub(super) fn set_file(&self, loaded: &Loaded) {
+    pub(crate) fn set_file(&self, loaded: &Loaded) {
         *lock(&self.file) = Arc::new(file_of(loaded));
         self.wake.notify_one();
     }
 
     /// The version before which a record of this node's file is dated, if it must not replace other declarations.
     fn gives_way_to(&self, record: &Record) -> Option<u64> {
-        self.catalog().gives_way_to(&self.directory, record).filter(|_| self.local.state.readiness.is_starting())
+        self.catalog().gives_way_to(&self.store.directory, record).filter(|_| self.local.state.readiness.is_starting())
     }
 
     /// Refuses a file that changes the partitions of a queue while that is not safe.
-    pub(super) fn check_layouts(&self, file: &BTreeMap<QueueKey, Definition>) -> Result<(), String> {
-        for record in self.catalog().differences(&self.local, &self.directory, file) {
+    pub(crate) fn check_layouts(&self, file: &BTreeMap<QueueKey, Definition>) -> Result<(), String> {
+        for record in self.catalog().differences(&self.local, &self.store.directory, file) {
             if self.gives_way_to(&record).is_none() {
                 relayout::check(self, &record)?;
             }
@@ -176,38 +201,38 @@ impl Queues {
         Ok(())
     }
 
-    pub(super) fn statuses(&self) -> Arc<[Status]> {
+    pub(crate) fn statuses(&self) -> Arc<[Status]> {
         lock(&self.statuses).clone()
     }
 
     /// The catalog as of now.
-    pub(super) fn catalog(&self) -> Arc<Catalog> {
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
         let mut catalog = lock(&self.catalog);
-        if catalog.digest != Some(self.directory.digest()) {
-            *catalog = Arc::new(catalog.renewed(&self.local, &self.directory));
+        if catalog.digest != Some(self.store.directory.digest()) {
+            *catalog = Arc::new(catalog.renewed(&self.local, &self.store.directory));
         }
         catalog.clone()
     }
 
     /// Whether this is a queue for workers, and its tenant's clients cannot have QoS 1.
-    pub(super) fn admits_no_worker(&self, tenant: &str, definition: &Definition) -> bool {
+    pub(crate) fn admits_no_worker(&self, tenant: &str, definition: &Definition) -> bool {
         definition.connector().is_none() && self.local.policies.policy(tenant).0.maximum_qos == 0
     }
 
     /// The definition with its secrets, if this node may read the queue.
-    pub(super) fn own_definition(&self, key: &QueueKey) -> Option<Definition> {
+    pub(crate) fn own_definition(&self, key: &QueueKey) -> Option<Definition> {
         let catalog = self.catalog();
         let declared = catalog.get(key).filter(|_| self.local.state.readiness.phase() != Phase::Draining)?;
         match &declared.definition {
             Definition::Connector(config) if config.paused || !self.runs_connectors => None,
-            Definition::Connector(_) if self.directory.awaits_resume(&key.tenant, &key.name) => None,
+            Definition::Connector(_) if self.store.directory.awaits_resume(&key.tenant, &key.name) => None,
             Definition::Connector(_) if declared.declared_in == DeclaredIn::File => self.own_file(key),
             definition => Some(definition.clone()),
         }
     }
 
     /// What this node's file declares, unless a newer declaration differs.
-    pub(super) fn own_file(&self, key: &QueueKey) -> Option<Definition> {
+    pub(crate) fn own_file(&self, key: &QueueKey) -> Option<Definition> {
         let (catalog, mut own) = (self.catalog(), lock(&self.file).get(key).cloned()?);
         if let Definition::Connector(config) = &mut own {
             catalog.name_group(key, config, None);
@@ -216,7 +241,7 @@ impl Queues {
     }
 
     /// The same on all nodes of a cluster, and different between clusters.
-    pub(super) async fn cluster_number(&self) -> Result<u64, Problem> {
+    pub(crate) async fn cluster_number(&self) -> Answer<u64> {
         if self.placement.get().is_none() {
             Led::read(self, QueueSelector::default()).await?;
         }
@@ -224,10 +249,10 @@ impl Queues {
     }
 
     /// Runs a task on the threads of connectors.
-    pub(super) async fn on_connector_thread<T: Send + 'static>(
+    pub(crate) async fn on_connector_thread<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Problem> {
+    ) -> Answer<T> {
         let outcome = self.readers.runtime(&self.local).spawn(task).await;
         outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))
     }
@@ -252,7 +277,7 @@ impl Queues {
     }
 }
 
-pub(super) fn file_of(loaded: &Loaded) -> BTreeMap<QueueKey, Definition> {
+pub(crate) fn file_of(loaded: &Loaded) -> BTreeMap<QueueKey, Definition> {
     let keyed = |definition: Definition| Some((QueueKey::of(&definition.shape().ok()?), definition));
     loaded.queues.definitions().filter_map(keyed).collect()
 }
@@ -269,24 +294,21 @@ fn presence_tenants(catalog: &Catalog) -> Option<BTreeSet<String>> {
 }
 
 /// Makes this node's declarations equal to its file. Returns the queues of the file.
-async fn declare_file(control: &Arc<Control>) -> Arc<BTreeMap<QueueKey, Definition>> {
-    let file = lock(&control.queues.file).clone();
-    if let Err(Problem { detail: problem, .. }) = write_declarations(control, &file).await {
+async fn declare_file(queues: &Arc<Queues>) -> Arc<BTreeMap<QueueKey, Definition>> {
+    let file = lock(&queues.file).clone();
+    if let Err(Problem { detail: problem, .. }) = write_declarations(queues, &file).await {
         tracing::error!(problem, "the queues of the configuration cannot be declared");
     }
     file
 }
 
 /// The declarations of the file, as all members can read them.
-async fn shared_file(
-    control: &Control,
-    file: &BTreeMap<QueueKey, Definition>,
-) -> Result<BTreeMap<QueueKey, Definition>, Problem> {
-    let has_older_members = older_members(control).is_some();
+async fn shared_file(queues: &Queues, file: &BTreeMap<QueueKey, Definition>) -> Answer<BTreeMap<QueueKey, Definition>> {
+    let has_older_members = queues.peers.older_members().is_some();
     // A node of 0.5 may have the same file, and would read in another group.
     let may_generate = !has_older_members && file.values().filter_map(Definition::connector).any(group::is_unnamed);
-    let cluster = if may_generate { Some(control.queues.cluster_number().await?) } else { None };
-    let (catalog, mut shared) = (control.queues.catalog(), file.clone());
+    let cluster = if may_generate { Some(queues.cluster_number().await?) } else { None };
+    let (catalog, mut shared) = (queues.catalog(), file.clone());
     for (key, definition) in &mut shared {
         if has_older_members {
             *definition = catalog::for_previous_release(definition);
@@ -298,52 +320,52 @@ async fn shared_file(
     Ok(shared)
 }
 
-async fn write_declarations(control: &Arc<Control>, file: &BTreeMap<QueueKey, Definition>) -> Result<(), Problem> {
-    let shared = shared_file(control, file).await?;
-    let mut records = control.queues.catalog().differences(&control.local, &control.directory, &shared);
+async fn write_declarations(queues: &Arc<Queues>, file: &BTreeMap<QueueKey, Definition>) -> Answer<()> {
+    let shared = shared_file(queues, file).await?;
+    let mut records = queues.catalog().differences(&queues.local, &queues.store.directory, &shared);
     if records.is_empty() {
         return Ok(());
     }
-    let (queues, mut marks, mut openings) = (&control.queues, Vec::new(), Vec::new());
+    let (mut marks, mut openings) = (Vec::new(), Vec::new());
     for record in records.iter().filter(|record| queues.gives_way_to(record).is_none()) {
         marks.extend(relayout::marks_for(queues, record));
         openings.extend(opening::mark_for(queues, record));
     }
-    let opens_now = !openings.is_empty() && !control.state().readiness.is_starting();
+    let opens_now = !openings.is_empty() && !queues.local.state.readiness.is_starting();
     records.extend(marks.into_iter().chain(openings));
-    replication::stamp(control, &mut records, clock::now())?;
+    replication::stamp(&queues.store, &mut records, clock::now())?;
     for record in &mut records {
         if let Some(oldest) = queues.gives_way_to(record) {
             record.date_before(oldest);
         }
     }
-    replication::send(control, records).await?;
+    replication::send(&queues.peers, records).await?;
     if opens_now {
-        spawn(opening::complete_after_reload(control.clone()));
+        spawn(opening::complete_after_reload(queues.clone()));
     }
     Ok(())
 }
 
 /// Returns when the new queues of the file get messages. Call it before clients are admitted. Fails if the file
 /// cannot have effect.
-pub(super) async fn start(control: &Arc<Control>) -> Result<(), String> {
-    let file = lock(&control.queues.file).clone();
-    control.queues.check_layouts(&file)?;
-    let file = declare_file(control).await;
-    let catalog = control.queues.catalog();
+pub(crate) async fn start(queues: &Arc<Queues>) -> Result<(), String> {
+    let file = lock(&queues.file).clone();
+    queues.check_layouts(&file)?;
+    let file = declare_file(queues).await;
+    let catalog = queues.catalog();
     if let Some(key) = file.keys().find(|key| catalog.get(key).is_none())
-        && control.state().readiness.phase() != Phase::Draining
+        && queues.local.state.readiness.phase() != Phase::Draining
     {
         return Err(format!("{key} cannot be declared: correct the error above, or remove it from the file"));
     }
-    control.queues.install_hooks(&catalog).await;
-    let existing = Vec::from_iter(file.keys().filter(|key| !opening::is_marked(&control.queues, key)));
-    let attempts = Vec::from_iter(existing.into_iter().map(|key| establish(control, key)));
-    opening::complete(control).await?;
+    queues.install_hooks(&catalog).await;
+    let existing = Vec::from_iter(file.keys().filter(|key| !opening::is_marked(queues, key)));
+    let attempts = Vec::from_iter(existing.into_iter().map(|key| establish(queues, key)));
+    opening::complete(queues).await?;
     // These get their messages already. The rounds bring changed settings to a partition that has no leader now.
     let mut outcomes = stream::iter(attempts).buffer_unordered(upkeep::AT_ONCE);
     while matches!(outcomes.next().await, Some(Ok(()))) {}
-    spawn(run_rounds(control.clone()));
+    spawn(run_rounds(queues.clone()));
     Ok(())
 }
 
@@ -357,40 +379,40 @@ fn log_taken_names(catalog: &Catalog, file: &BTreeMap<QueueKey, Definition>) {
     }
 }
 
-async fn run_rounds(control: Arc<Control>) {
+async fn run_rounds(queues: Arc<Queues>) {
     let (mut file, mut known) = (Arc::default(), None);
-    while control.state().readiness.phase() != Phase::Draining {
-        let members = (catalog::removed_nodes(&control.local), older_members(&control).is_some());
-        let now = Some((control.queues.catalog().digest, members));
-        let is_reloaded = !Arc::ptr_eq(&file, &lock(&control.queues.file));
+    while queues.local.state.readiness.phase() != Phase::Draining {
+        let members = (catalog::removed_nodes(&queues.local), queues.peers.older_members().is_some());
+        let now = Some((queues.catalog().digest, members));
+        let is_reloaded = !Arc::ptr_eq(&file, &lock(&queues.file));
         if known != now || is_reloaded {
-            (known, file) = (now, declare_file(&control).await);
+            (known, file) = (now, declare_file(&queues).await);
         }
         if is_reloaded {
-            log_taken_names(&control.queues.catalog(), &file);
+            log_taken_names(&queues.catalog(), &file);
         }
-        let is_idle = round(&control).await;
-        let rest = (REST_PER_PARTITION * control.queues.statuses().len() as u32).min(QUEUE_REST_MAX);
+        let is_idle = round(&queues).await;
+        let rest = (REST_PER_PARTITION * queues.statuses().len() as u32).min(QUEUE_REST_MAX);
         tokio::time::sleep(rest).await;
         let left = if is_idle { IDLE_ROUND } else { ROUND.saturating_sub(rest) };
-        let _ = tokio::time::timeout(left, control.queues.wake.notified()).await;
+        let _ = tokio::time::timeout(left, queues.wake.notified()).await;
     }
-    control.queues.readers.stop();
+    queues.readers.stop();
 }
 
 /// Returns true if there is nothing to look after.
-async fn round(control: &Arc<Control>) -> bool {
-    let catalog = control.queues.catalog();
-    control.queues.install_hooks(&catalog).await;
-    let Ok(led) = Led::read(&control.queues, QueueSelector::default()).await else { return false };
-    pools::run(control, &led).await;
-    relayout::run(control, &catalog, &led).await;
-    workers::run(control).await;
-    readers::run(control, &catalog, &led).await;
-    let statuses = led.partitions.iter().map(|(key, report)| Status::of(&control.queues, &catalog, key, report));
-    *lock(&control.queues.statuses) = statuses.collect();
-    if upkeep::run(control, &catalog, &led).await {
-        control.queues.wake.notify_one();
+async fn round(queues: &Arc<Queues>) -> bool {
+    let catalog = queues.catalog();
+    queues.install_hooks(&catalog).await;
+    let Ok(led) = Led::read(queues, QueueSelector::default()).await else { return false };
+    pools::run(queues, &led).await;
+    relayout::run(queues, &catalog, &led).await;
+    workers::run(queues).await;
+    readers::run(queues, &catalog, &led).await;
+    let statuses = led.partitions.iter().map(|(key, report)| Status::of(queues, &catalog, key, report));
+    *lock(&queues.statuses) = statuses.collect();
+    if upkeep::run(queues, &catalog, &led).await {
+        queues.wake.notify_one();
     }
-    catalog.declared().next().is_none() && led.partitions.is_empty() && control.queues.readers.is_empty()
+    catalog.declared().next().is_none() && led.partitions.is_empty() && queues.readers.is_empty()
 }

@@ -8,9 +8,11 @@ use super::catalog::shape_of;
 use super::upkeep::{AT_ONCE, establish};
 use super::{QueueKey, Queues};
 use crate::cells::Phase;
-use crate::{Control, clock, lock, replication};
+use crate::local::tasks::join_limited;
+use crate::records::replication;
 use bifro_access::directory::Record;
-use futures_util::{StreamExt, stream};
+use bifro_access::lock;
+use bifro_events::clock;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ fn record_of(QueueKey { tenant, name }: &QueueKey) -> String {
 }
 
 pub(super) fn is_marked(queues: &Queues, key: &QueueKey) -> bool {
-    queues.directory.get(&record_of(key)) == Some(true)
+    queues.store.directory.get(&record_of(key)) == Some(true)
 }
 
 /// The mark that must be written with a declaration, if that has a new filter.
@@ -34,12 +36,11 @@ pub(super) fn mark_for(queues: &Queues, declaration: &Record) -> Option<Record> 
 
 /// Returns when the marked queues of the file get all their messages, however long that takes. A reload can end the
 /// wait too. Fails if a partition refuses for good.
-pub(super) async fn complete(control: &Arc<Control>) -> Result<(), String> {
-    while control.state().readiness.phase() != Phase::Draining {
-        let file = lock(&control.queues.file).clone();
-        let marked = Vec::from_iter(file.keys().filter(|key| is_marked(&control.queues, key)));
-        let attempts = Vec::from_iter(marked.iter().map(|key| establish(control, key)));
-        let outcomes: Vec<_> = stream::iter(attempts).buffered(AT_ONCE).collect().await;
+pub(super) async fn complete(queues: &Queues) -> Result<(), String> {
+    while queues.local.state.readiness.phase() != Phase::Draining {
+        let file = lock(&queues.file).clone();
+        let marked = Vec::from_iter(file.keys().filter(|key| is_marked(queues, key)));
+        let outcomes = join_limited(AT_ONCE, marked.iter().map(|key| establish(queues, key))).await;
         let (mut deletions, mut failures) = (Vec::new(), Vec::new());
         for (key, outcome) in marked.into_iter().zip(outcomes) {
             match outcome {
@@ -49,7 +50,7 @@ pub(super) async fn complete(control: &Arc<Control>) -> Result<(), String> {
         }
         if !deletions.is_empty() {
             // A mark that stays is deleted at the next start.
-            _ = replication::write(control, deletions).await;
+            _ = replication::write(&queues.store, deletions).await;
         }
         if let Some((key, refusal)) = failures.iter().find(|(_, problem)| !problem.is_temporary()) {
             return Err(format!(
@@ -70,8 +71,8 @@ pub(super) async fn complete(control: &Arc<Control>) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) async fn complete_after_reload(control: Arc<Control>) {
-    if let Err(problem) = complete(&control).await {
+pub(super) async fn complete_after_reload(queues: Arc<Queues>) {
+    if let Err(problem) = complete(&queues).await {
         tracing::error!(problem, "a new queue gets no messages");
     }
 }

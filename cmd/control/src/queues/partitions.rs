@@ -2,9 +2,9 @@
 
 use super::status::Status;
 use super::{QueueKey, Queues};
-use crate::Control;
-use crate::calls::{Call, Member};
-use crate::walk::{RETRY_PAUSE, no_leader};
+use crate::Answer;
+use crate::calls::walk::{RETRY_PAUSE, no_leader};
+use crate::calls::{Call, Member, Peers};
 use bifro_api_types::Problem;
 use bifro_broker::AdminCommand;
 use bifro_core::admin::StoreCommand;
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-calls! { OnPartition = "on_partition_2", ChangePartition = "change_partition", IsLeading = "leads_partition" }
+calls! { Queues: OnPartition = "on_partition_2", ChangePartition = "change_partition", IsLeading = "leads_partition" }
 
 /// Names a partition in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ pub(super) struct Led {
 }
 
 impl Led {
-    pub(super) async fn read(queues: &Queues, which: QueueSelector) -> Result<Self, Problem> {
+    pub(super) async fn read(queues: &Queues, which: QueueSelector) -> Answer<Self> {
         let command = |reply| AdminCommand::Store(StoreCommand::Partitions(which.clone(), reply));
         let shards = queues.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
         let placement = *queues.placement.get_or_init(|| shards[0].placement);
@@ -76,19 +76,19 @@ impl Call for OnPartition {
     const TIMEOUT: Duration = WORK_TIMEOUT.saturating_add(Duration::from_secs(1));
     type Answer = PartitionOutcome;
 
-    async fn run(self, control: &Arc<Control>) -> Result<PartitionOutcome, Problem> {
+    async fn run(self, queues: &Arc<Queues>) -> Answer<PartitionOutcome> {
         let Self(partition, op) = self;
-        let placement = match control.queues.placement.get() {
+        let placement = match queues.placement.get() {
             Some(placement) => *placement,
-            None => Led::read(&control.queues, partition.queue().into()).await?.placement,
+            None => Led::read(queues, partition.queue().into()).await?.placement,
         };
         if matches!(op, PartitionOp::Declare(..) | PartitionOp::Restore(..)) {
-            control.enforcer.introduce(&partition.tenant).await?;
+            queues.store.enforcer.introduce(&partition.tenant).await?;
         }
-        let Some(tenant) = control.local.registry.find(&partition.tenant) else { return Ok(PartitionOutcome::Missing) };
-        let shard = partition.range(placement).index() % control.local.shards.all().len();
+        let Some(tenant) = queues.local.registry.find(&partition.tenant) else { return Ok(PartitionOutcome::Missing) };
+        let shard = partition.range(placement).index() % queues.local.shards.all().len();
         let command = |reply| AdminCommand::Store(StoreCommand::Partition(tenant, partition.id, op, reply));
-        control.local.shards.ask(shard, WORK_TIMEOUT, command).await
+        queues.local.shards.ask(shard, WORK_TIMEOUT, command).await
     }
 }
 
@@ -100,16 +100,16 @@ impl Call for ChangePartition {
     const TIMEOUT: Duration = OnPartition::TIMEOUT;
     type Answer = PartitionOutcome;
 
-    async fn run(self, control: &Arc<Control>) -> Result<PartitionOutcome, Problem> {
+    async fn run(self, queues: &Arc<Queues>) -> Answer<PartitionOutcome> {
         let Self(call, revision) = self;
-        check_revision(control, &call.0.queue(), revision)?;
-        call.run(control).await
+        check_revision(queues, &call.0.queue(), revision)?;
+        call.run(queues).await
     }
 }
 
 /// Refuses a request if its queue was declared after this revision.
-pub(super) fn check_revision(control: &Control, key: &QueueKey, revision: u64) -> Result<(), Problem> {
-    let catalog = control.queues.catalog();
+pub(super) fn check_revision(queues: &Queues, key: &QueueKey, revision: u64) -> Answer<()> {
+    let catalog = queues.catalog();
     if catalog.get(key).is_some() && catalog.revision(key) > revision {
         return Err(Problem::conflict(super::OVERTAKEN));
     }
@@ -123,14 +123,14 @@ struct IsLeading(PartitionKey);
 impl Call for IsLeading {
     type Answer = bool;
 
-    async fn run(self, control: &Arc<Control>) -> Result<bool, Problem> {
-        Ok(Led::read(&control.queues, self.0.queue().into()).await?.is_home_of(&self.0))
+    async fn run(self, queues: &Arc<Queues>) -> Answer<bool> {
+        Ok(Led::read(queues, self.0.queue().into()).await?.is_home_of(&self.0))
     }
 }
 
-async fn find_leader(control: &Arc<Control>, partition: &PartitionKey) -> Option<Member> {
-    let ask = |member: Member| async { (control.call(&member, IsLeading(partition.clone())).await, member) };
-    let mut answers: FuturesUnordered<_> = control.peers.members().0.into_iter().map(ask).collect();
+async fn find_leader(peers: &Peers, partition: &PartitionKey) -> Option<Member> {
+    let ask = |member: Member| async { (peers.call(&member, IsLeading(partition.clone())).await, member) };
+    let mut answers: FuturesUnordered<_> = peers.members().0.into_iter().map(ask).collect();
     while let Some((answer, member)) = answers.next().await {
         if answer == Ok(true) {
             return Some(member);
@@ -140,29 +140,25 @@ async fn find_leader(control: &Arc<Control>, partition: &PartitionKey) -> Option
 }
 
 /// Runs an operator's operation on whichever node leads the partition.
-pub(super) async fn operate(
-    control: &Arc<Control>,
-    partition: &PartitionKey,
-    op: PartitionOp,
-) -> Result<PartitionOutcome, Problem> {
+pub(super) async fn operate(peers: &Peers, partition: &PartitionKey, op: PartitionOp) -> Answer<PartitionOutcome> {
     let op = &op;
     let call = |leader| async move {
-        let outcome = control.call(&leader, OnPartition(partition.clone(), op.clone())).await?;
+        let outcome = peers.call(&leader, OnPartition(partition.clone(), op.clone())).await?;
         // It may have taken effect, so the caller must compare again.
         if matches!(op, PartitionOp::Restore(..)) { check(outcome) } else { Ok(outcome) }
     };
-    check(call_leader(control, partition, call).await?)
+    check(call_leader(peers, partition, call).await?)
 }
 
 /// Entries of a log from a place on. `None` at its end.
-pub async fn read(
-    control: &Arc<Control>,
+pub(crate) async fn read(
+    peers: &Peers,
     partition: &PartitionKey,
     kind: LogKind,
     mut from: Position,
-) -> Result<Option<Batch>, Problem> {
+) -> Answer<Option<Batch>> {
     loop {
-        match operate(control, partition, PartitionOp::Read(kind, from)).await? {
+        match operate(peers, partition, PartitionOp::Read(kind, from)).await? {
             PartitionOutcome::Batch(batch) if !batch.chunks.is_empty() => return Ok(Some(*batch)),
             // The reader has consumed what was to be read.
             PartitionOutcome::Batch(batch) if batch.from != from => from = batch.from,
@@ -172,9 +168,9 @@ pub async fn read(
 }
 
 /// Tells which entries of a log are settled, and so no longer count as part of it.
-pub async fn note_of(control: &Arc<Control>, partition: &PartitionKey, kind: LogKind) -> Result<Note, Problem> {
+pub(crate) async fn note_of(peers: &Peers, partition: &PartitionKey, kind: LogKind) -> Answer<Note> {
     if kind == LogKind::Backlog
-        && let PartitionOutcome::Resumed(_, note) = operate(control, partition, PartitionOp::Peek).await?
+        && let PartitionOutcome::Resumed(_, note) = operate(peers, partition, PartitionOp::Peek).await?
     {
         return Ok(*note);
     }
@@ -182,28 +178,24 @@ pub async fn note_of(control: &Arc<Control>, partition: &PartitionKey, kind: Log
 }
 
 /// As [`operate`], for a change. A request can be delayed for any time, so its queue's name may be in use again.
-pub async fn change(control: &Arc<Control>, found: &Status, op: PartitionOp) -> Result<PartitionOutcome, Problem> {
-    check(try_change(control, found, op).await?)
+pub(super) async fn change(peers: &Peers, found: &Status, op: PartitionOp) -> Answer<PartitionOutcome> {
+    check(try_change(peers, found, op).await?)
 }
 
 /// As [`change`], but a refusal is an outcome.
-pub(super) async fn try_change(
-    control: &Arc<Control>,
-    found: &Status,
-    op: PartitionOp,
-) -> Result<PartitionOutcome, Problem> {
+pub(super) async fn try_change(peers: &Peers, found: &Status, op: PartitionOp) -> Answer<PartitionOutcome> {
     let call = &ChangePartition(OnPartition(found.key.clone(), op), found.revision);
-    call_leader(control, &found.key, |leader| async move { control.call(&leader, call.clone()).await }).await
+    call_leader(peers, &found.key, |leader| async move { peers.call(&leader, call.clone()).await }).await
 }
 
-pub(super) async fn call_leader<F: Future<Output = Result<PartitionOutcome, Problem>>>(
-    control: &Arc<Control>,
+pub(super) async fn call_leader<F: Future<Output = Answer<PartitionOutcome>>>(
+    peers: &Peers,
     partition: &PartitionKey,
     call: impl Fn(Member) -> F,
-) -> Result<PartitionOutcome, Problem> {
+) -> Answer<PartitionOutcome> {
     let began = Instant::now();
     while began.elapsed() < FAILOVER {
-        if let Some(leader) = find_leader(control, partition).await {
+        if let Some(leader) = find_leader(peers, partition).await {
             match call(leader).await? {
                 PartitionOutcome::Elsewhere => {}
                 outcome => return Ok(outcome),
@@ -215,7 +207,7 @@ pub(super) async fn call_leader<F: Future<Output = Result<PartitionOutcome, Prob
 }
 
 /// Turns refusals into problems.
-pub(super) fn check(outcome: PartitionOutcome) -> Result<PartitionOutcome, Problem> {
+pub(super) fn check(outcome: PartitionOutcome) -> Answer<PartitionOutcome> {
     match outcome {
         PartitionOutcome::Elsewhere => Err(no_leader()),
         PartitionOutcome::Volatile => Err(Problem::conflict(super::NEEDS_DISK)),

@@ -2,15 +2,15 @@
 //!
 //! The partitions of one node share a [`Pool`], which is exact. Those of other nodes are added once in a round.
 
+use super::Queues;
 use super::partitions::{Led, OnPartition, PartitionKey};
 use super::upkeep::AT_ONCE;
+use crate::Answer;
 use crate::calls::Call;
-use crate::tasks::spawn;
-use crate::{Control, lock};
-use bifro_api_types::Problem;
+use crate::local::tasks::{join_limited, spawn};
+use bifro_access::lock;
 use bifro_core::ids::NodeId;
 use bifro_core::queue::{PartitionOp, PartitionReport, Pool, Stake, Usage};
-use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 /// A partition is reported from this fraction of its share on, so that healthy queues cause no traffic.
 const REPORTED_DIVISOR: u64 = 64;
 
-calls! { ReportUsage = "report_queue_usage" }
+calls! { Queues: ReportUsage = "report_queue_usage" }
 
 /// What a node has found in its last round.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,8 +34,8 @@ impl Call for ReportUsage {
     const IS_SERVED_EARLY: bool = true;
     type Answer = NodeUsage;
 
-    async fn run(self, control: &Arc<Control>) -> Result<NodeUsage, Problem> {
-        Ok(lock(&control.queues.pools.own).clone())
+    async fn run(self, queues: &Arc<Queues>) -> Answer<NodeUsage> {
+        Ok(lock(&queues.pools.own).clone())
     }
 }
 
@@ -78,32 +78,32 @@ impl Pools {
 }
 
 /// Adds a new partition to the pool of its queue. If that fails, the next round does it.
-pub(super) async fn join(control: &Arc<Control>, partition: PartitionKey) {
-    let op = PartitionOp::Join(control.queues.pools.of(&partition));
-    let _ = OnPartition(partition, op).run(control).await;
+pub(super) async fn join(queues: &Arc<Queues>, partition: PartitionKey) {
+    let op = PartitionOp::Join(queues.pools.of(&partition));
+    let _ = OnPartition(partition, op).run(queues).await;
 }
 
 /// The answers count from the next round on, so that a silent node delays nothing.
-fn ask_other_nodes(control: &Arc<Control>, led: &Led) {
-    let members = if led.partitions.is_empty() { Vec::new() } else { control.peers.others() };
-    lock(&control.queues.pools.others).retain(|node, _| members.iter().any(|member| member.id == *node));
+fn ask_other_nodes(queues: &Arc<Queues>, led: &Led) {
+    let members = if led.partitions.is_empty() { Vec::new() } else { queues.peers.others() };
+    lock(&queues.pools.others).retain(|node, _| members.iter().any(|member| member.id == *node));
     for member in members {
-        let control = control.clone();
+        let queues = queues.clone();
         spawn(async move {
-            let usage = control.call(&member, ReportUsage).await.unwrap_or_default();
-            lock(&control.queues.pools.others).insert(member.id, usage);
+            let usage = queues.peers.call(&member, ReportUsage).await.unwrap_or_default();
+            lock(&queues.pools.others).insert(member.id, usage);
         });
     }
 }
 
 /// One round.
-pub(super) async fn run(control: &Arc<Control>, led: &Led) {
-    let pools = &control.queues.pools;
+pub(super) async fn run(queues: &Arc<Queues>, led: &Led) {
+    let pools = &queues.pools;
     let is_large = |it: &PartitionReport| it.usage().iter().sum::<u64>() > it.terms.bytes_max / REPORTED_DIVISOR;
     let large = led.partitions.iter().filter(|(_, report)| is_large(report));
     let partitions = large.map(|(partition, report)| (partition.clone(), report.usage())).collect();
     *lock(&pools.own) = NodeUsage { partitions, is_space_low: led.is_space_low };
-    ask_other_nodes(control, led);
+    ask_other_nodes(queues, led);
     pools.count_other_nodes(led);
     // Any node may have a replica.
     let is_space_low = led.is_space_low || lock(&pools.others).values().any(|node| node.is_space_low);
@@ -116,7 +116,7 @@ pub(super) async fn run(control: &Arc<Control>, led: &Led) {
         } else {
             return None;
         };
-        Some(OnPartition(partition.clone(), op).run(control))
+        Some(OnPartition(partition.clone(), op).run(queues))
     });
-    stream::iter(Vec::from_iter(due)).buffer_unordered(AT_ONCE).count().await;
+    join_limited(AT_ONCE, due).await;
 }

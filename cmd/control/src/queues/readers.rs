@@ -8,13 +8,13 @@ use super::catalog::Catalog;
 use super::inlet::Publisher;
 use super::partitions::{Led, OnPartition, PartitionKey};
 use super::status::Condition;
-use super::{relayout, workers};
+use super::{Queues, relayout, workers};
+use crate::Answer;
 use crate::calls::{Call, Member};
 use crate::local::Local;
-use crate::metrics::ApiMetrics;
-use crate::tasks::start_threads;
-use crate::{Control, lock};
-use bifro_api_types::Problem;
+use crate::local::metrics::ApiMetrics;
+use crate::local::tasks::{join_limited, start_threads};
+use bifro_access::lock;
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use bifro_api_types::queues::QueueState;
 use bifro_config::queues::Definition;
@@ -25,7 +25,6 @@ use bifro_core::metrics::Cell;
 use bifro_core::queue::{PartitionOp, PartitionOutcome};
 use bifro_core::timing::api::READER_CHOSEN_FOR;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -42,7 +41,7 @@ const SHARDS_PER_THREAD: usize = 4;
 const AWAITS_RESUME: &str = "its data comes from a restore or a copy: check the target, and run `bifroctl connector \
                              resume NAME --tenant TENANT`";
 
-calls! { RunReader = "run_reader" }
+calls! { Queues: RunReader = "run_reader" }
 
 /// The parts of a reader that can have a fault.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +53,7 @@ pub(super) enum Part {
 
 /// A partition, as a reader on this node reaches it.
 pub(super) struct Link {
-    pub(super) control: Arc<Control>,
+    pub(super) queues: Arc<Queues>,
     pub(super) partition: PartitionKey,
     leader: Member,
     faults: Mutex<[Option<Fault>; 3]>,
@@ -101,7 +100,7 @@ impl Link {
         let worst = lock(&self.faults).iter().flatten().map(|fault| (state_of(fault), fault.to_string())).max();
         let (state, problem) = worst.unzip();
         let findings = lock(&self.findings).clone();
-        Condition { reader: Some(self.control.local.node().0), state: state.unwrap_or_default(), problem, findings }
+        Condition { reader: Some(self.queues.local.node().0), state: state.unwrap_or_default(), problem, findings }
     }
 }
 
@@ -113,9 +112,9 @@ impl Partition for Link {
                 PartitionOp::Settle(settlement) => settlement.dead.iter().next().is_some(),
                 _ => false,
             };
-            let outcome = self.control.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
+            let outcome = self.queues.peers.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
             // A restore does not wait for the round that ends this reader.
-            if self.control.directory.awaits_resume(&self.partition.tenant, &self.partition.id.queue) {
+            if self.queues.store.directory.awaits_resume(&self.partition.tenant, &self.partition.id.queue) {
                 return Some(PartitionOutcome::Fenced);
             }
             if has_letters && matches!(outcome, Some(PartitionOutcome::Done(_))) {
@@ -134,7 +133,7 @@ impl Partition for Link {
     }
 
     fn count(&self, limit: Limit) {
-        let metrics = self.control.metrics();
+        let metrics = &self.queues.local.metrics;
         let counter = match limit {
             Limit::Elements => &metrics.arrays_too_long,
             Limit::RepeatedBytes => &metrics.arrays_too_large,
@@ -185,7 +184,7 @@ impl Readers {
 }
 
 fn open(link: &Arc<Link>, epoch: u64, cluster: u64, config: &ConnectorConfig) -> Result<Box<dyn Sink>, Fault> {
-    let (mut config, copy) = (config.clone(), link.control.directory.copy_mark());
+    let (mut config, copy) = (config.clone(), link.queues.store.directory.copy_mark());
     if let Some(copy) = copy {
         copy.rename(&mut config);
     }
@@ -195,8 +194,8 @@ fn open(link: &Arc<Link>, epoch: u64, cluster: u64, config: &ConnectorConfig) ->
         config.kind == ConnectorKind::Local || link.partition.id.share.index == 0 && !config.incoming.is_empty();
     let inlet = brings_in.then(|| Arc::new(Publisher::new(link.clone(), epoch)) as Arc<dyn Inlet>);
     let counter = |of: fn(&ApiMetrics) -> &Cell| {
-        let control = link.control.clone();
-        Arc::new(move |count| of(control.metrics()).add_shared(count))
+        let queues = link.queues.clone();
+        Arc::new(move |count| of(&queues.local.metrics).add_shared(count))
     };
     let link = link.clone();
     Ok(target.open(Context {
@@ -211,12 +210,12 @@ fn open(link: &Arc<Link>, epoch: u64, cluster: u64, config: &ConnectorConfig) ->
 
 async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
     let Some(config) = definition.connector() else { return Ok(()) };
-    let cluster = link.control.queues.cluster_number().await.map_err(|_| Deposed)?;
+    let cluster = link.queues.cluster_number().await.map_err(|_| Deposed)?;
     let (epoch, note) = bifro_connect::claim(&*link).await?;
     let (sink, plan) = (open(&link, epoch, cluster, config), Plan::new(config, link.partition.id.share));
     match sink.and_then(|sink| Ok((sink, plan.map_err(|error| Fault::Standing(error.to_string()))?))) {
         Ok((mut sink, plan)) => {
-            if let Some(copy) = link.control.directory.copy_mark() {
+            if let Some(copy) = link.queues.store.directory.copy_mark() {
                 sink = copy.wrap(sink);
             }
             let inlet = config.is_sparkplug().then(|| Publisher::new(link.clone(), epoch));
@@ -241,9 +240,9 @@ impl Call for RunReader {
     const TIMEOUT: Duration = Duration::from_secs(2);
     type Answer = Option<Condition>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Option<Condition>, Problem> {
-        let Some(definition) = control.queues.own_definition(&self.partition.queue()) else { return Ok(None) };
-        let (readers, leader) = (&control.queues.readers, NodeId(self.leader));
+    async fn run(self, queues: &Arc<Queues>) -> Answer<Option<Condition>> {
+        let Some(definition) = queues.own_definition(&self.partition.queue()) else { return Ok(None) };
+        let (readers, leader) = (&queues.readers, NodeId(self.leader));
         let mut running = lock(&readers.running);
         if let Some(reader) = running.get_mut(&self.partition)
             && (reader.link.leader.id, &reader.definition) == (leader, &definition)
@@ -252,12 +251,12 @@ impl Call for RunReader {
             reader.chosen_at = Instant::now();
             return Ok(Some(reader.link.condition()));
         }
-        let Some(leader) = control.peers.members().0.into_iter().find(|member| member.id == leader) else {
+        let Some(leader) = queues.peers.members().0.into_iter().find(|member| member.id == leader) else {
             return Ok(None);
         };
         let (faults, findings, letter_logged_at) = Default::default();
         let link = Arc::new(Link {
-            control: control.clone(),
+            queues: queues.clone(),
             partition: self.partition.clone(),
             leader,
             faults,
@@ -266,7 +265,7 @@ impl Call for RunReader {
         });
         running.remove(&self.partition);
         let (task, condition) =
-            (readers.runtime(&control.local).spawn(read(link.clone(), definition.clone())), link.condition());
+            (readers.runtime(&queues.local).spawn(read(link.clone(), definition.clone())), link.condition());
         running.insert(self.partition, Reader { link, definition, chosen_at: Instant::now(), task });
         Ok(Some(condition))
     }
@@ -274,32 +273,26 @@ impl Call for RunReader {
 
 /// Asks the reader of the last round first. If that fails, it asks this node, and then the others in an order that
 /// spreads the partitions over them.
-async fn choose(
-    control: &Arc<Control>,
-    catalog: &Catalog,
-    partition: &PartitionKey,
-    mut members: Vec<&Member>,
-) -> Condition {
+async fn choose(queues: &Queues, catalog: &Catalog, partition: &PartitionKey, mut members: Vec<&Member>) -> Condition {
     let key = partition.queue();
     match catalog.get(&key).map(|declared| declared.definition.connector()) {
         Some(Some(connector)) if connector.paused => return Condition::idle(QueueState::Paused, None),
-        Some(Some(_)) if control.directory.awaits_resume(&key.tenant, &key.name) => {
+        Some(Some(_)) if queues.store.directory.awaits_resume(&key.tenant, &key.name) => {
             return Condition::idle(QueueState::Paused, Some(AWAITS_RESUME.to_owned()));
         }
-        Some(_) if relayout::is_waiting(&control.queues, catalog, partition) => {
+        Some(_) if relayout::is_waiting(queues, catalog, partition) => {
             return Condition::idle(QueueState::Waiting, Some(relayout::WAITING.to_owned()));
         }
         Some(Some(_)) => {}
-        Some(None) => return workers::condition(&control.queues, partition),
+        Some(None) => return workers::condition(queues, partition),
         None => return Condition::idle(QueueState::Waiting, None),
     }
-    let (before, name) =
-        (lock(&control.queues.conditions).get(partition).and_then(|it| it.reader), partition.id.to_string());
+    let (before, name) = (lock(&queues.conditions).get(partition).and_then(|it| it.reader), partition.id.to_string());
     let rank = |member: &Member| keyed_hash(member.id.0, &[key.tenant.as_bytes(), name.as_bytes()]);
     members.sort_by_cached_key(|member| (member.remote.is_some(), Some(member.id.0) != before, rank(member)));
     for member in members {
-        let call = RunReader { partition: partition.clone(), leader: control.local.node().0 };
-        if let Ok(Some(condition)) = control.call(member, call).await {
+        let call = RunReader { partition: partition.clone(), leader: queues.local.node().0 };
+        if let Ok(Some(condition)) = queues.peers.call(member, call).await {
             return condition;
         }
     }
@@ -307,15 +300,13 @@ async fn choose(
 }
 
 /// One round: chooses the readers of the partitions that this node leads, and ends readers that were not chosen.
-pub(super) async fn run(control: &Arc<Control>, catalog: &Catalog, led: &Led) {
-    let (began, members) = (Instant::now(), control.peers.members().0);
-    let choice =
-        async |key: &PartitionKey| (key.clone(), choose(control, catalog, key, members.iter().collect()).await);
-    let choices: Vec<_> = led.partitions.keys().map(choice).collect();
-    let conditions = stream::iter(choices).buffer_unordered(super::upkeep::AT_ONCE).collect().await;
-    *lock(&control.queues.conditions) = conditions;
-    lock(&control.queues.readers.running).retain(|partition, reader| {
-        let is_current = control.queues.own_definition(&partition.queue()).as_ref() == Some(&reader.definition);
+pub(super) async fn run(queues: &Queues, catalog: &Catalog, led: &Led) {
+    let (began, members) = (Instant::now(), queues.peers.members().0);
+    let choice = async |key: &PartitionKey| (key.clone(), choose(queues, catalog, key, members.iter().collect()).await);
+    let conditions = join_limited(super::upkeep::AT_ONCE, led.partitions.keys().map(choice)).await;
+    *lock(&queues.conditions) = conditions.into_iter().collect();
+    lock(&queues.readers.running).retain(|partition, reader| {
+        let is_current = queues.own_definition(&partition.queue()).as_ref() == Some(&reader.definition);
         let is_remote = reader.link.leader.remote.is_some();
         is_current && (reader.chosen_at >= began || is_remote && reader.chosen_at.elapsed() < READER_CHOSEN_FOR)
     });

@@ -11,12 +11,12 @@ use super::catalog::{BY_API, Catalog, shape_of};
 use super::partitions::{Led, PartitionKey};
 use super::status::survey;
 use super::{QueueKey, Queues};
-use crate::{Control, clock, replication};
+use crate::Answer;
+use crate::records::replication;
 use bifro_access::directory::Record;
-use bifro_api_types::Problem;
 use bifro_config::queues::Shape;
 use bifro_core::queue::Share;
-use std::sync::Arc;
+use bifro_events::clock;
 
 pub(super) const WAITING: &str = "the queue has new partitions, which are read when the old ones are empty";
 
@@ -29,7 +29,7 @@ fn target_of(QueueKey { tenant, name }: &QueueKey) -> String {
 }
 
 pub(super) fn is_marked(queues: &Queues, key: &QueueKey) -> bool {
-    queues.directory.get(&record_of(key)) == Some(true)
+    queues.store.directory.get(&record_of(key)) == Some(true)
 }
 
 /// Whether a partition must not be read yet.
@@ -44,7 +44,7 @@ fn may_follow_other(queues: &Queues, shape: &Shape) -> bool {
     match catalog.get(&key) {
         Some(declared) => !declared.shape.has(shape.first),
         // A queue keeps its backlog if a file withdraws it, but not if the API deletes it.
-        None => catalog.revision(&key) > queues.directory.version_of(&key.record(BY_API)),
+        None => catalog.revision(&key) > queues.store.directory.version_of(&key.record(BY_API)),
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn check(queues: &Queues, declaration: &Record) -> Result<(), String>
             keys_of(old.shape.first)
         ));
     }
-    match queues.directory.get::<Share>(&target_of(&key)) {
+    match queues.store.directory.get::<Share>(&target_of(&key)) {
         Some(target) if is_marked(queues, &key) && !shape.has(target) => Err(format!(
             "{key} still has messages from before its last change of partitions: keep {} until they are delivered",
             keys_of(target)
@@ -81,32 +81,32 @@ pub(crate) fn check(queues: &Queues, declaration: &Record) -> Result<(), String>
 }
 
 /// Marks a queue if a restore has filled a partition of another layout.
-pub(crate) async fn after_restore(control: &Arc<Control>, partition: &PartitionKey) -> Result<(), Problem> {
+pub(crate) async fn after_restore(queues: &Queues, partition: &PartitionKey) -> Answer<()> {
     let key = partition.queue();
-    let is_other = control.queues.catalog().get(&key).is_some_and(|declared| !declared.shape.has(partition.id.share));
-    if is_other && !is_marked(&control.queues, &key) {
-        replication::write(control, vec![Record::new(record_of(&key), &true, None)]).await?;
+    let is_other = queues.catalog().get(&key).is_some_and(|declared| !declared.shape.has(partition.id.share));
+    if is_other && !is_marked(queues, &key) {
+        replication::write(&queues.store, vec![Record::new(record_of(&key), &true, None)]).await?;
     }
     Ok(())
 }
 
 /// One round. The leader of a queue's first new partition removes the mark when that is due.
-pub(super) async fn run(control: &Arc<Control>, catalog: &Catalog, led: &Led) {
+pub(super) async fn run(queues: &Queues, catalog: &Catalog, led: &Led) {
     let first_ones = led.partitions.keys().filter(|it| it.id.share.index == 0);
-    for first in Vec::from_iter(first_ones.filter(|it| is_waiting(&control.queues, catalog, it))) {
+    for first in Vec::from_iter(first_ones.filter(|it| is_waiting(queues, catalog, it))) {
         // It is tried again in the next round.
-        _ = end_if_due(control, catalog, &first.queue()).await;
+        _ = end_if_due(queues, catalog, &first.queue()).await;
     }
 }
 
-async fn end_if_due(control: &Arc<Control>, catalog: &Catalog, key: &QueueKey) -> Result<(), Problem> {
-    let found = survey(control, key.clone().into()).await;
+async fn end_if_due(queues: &Queues, catalog: &Catalog, key: &QueueKey) -> Answer<()> {
+    let found = survey(queues, key.clone().into()).await;
     let is_new = |share| catalog.get(key).is_some_and(|declared| declared.shape.has(share));
     let mut old = found.queues.values().flatten().filter(|status| !is_new(status.key.id.share));
     if found.is_whole && old.all(|status| !status.is_open && status.shown.messages == 0) {
         let deletions = [record_of(key), target_of(key)].map(|record| Record::deletion(record, clock::now()));
-        replication::write(control, deletions.into()).await?;
-        control.queues.wake.notify_one();
+        replication::write(&queues.store, deletions.into()).await?;
+        queues.wake.notify_one();
     }
     Ok(())
 }

@@ -3,10 +3,12 @@
 //! A replay walks through one partition after the other. The partitions recognise it by its token, so any node can
 //! begin it again after a failure, and no message is queued twice.
 
+use super::Queues;
 use super::partitions::{PartitionKey, change, operate, try_change};
 use super::status::Status;
-use crate::Control;
-use crate::walk::{RETRY_PAUSE, no_leader};
+use crate::Answer;
+use crate::calls::Peers;
+use crate::calls::walk::{RETRY_PAUSE, no_leader};
 use bifro_api_types::queues::{QueueState, ReplayProgress};
 use bifro_api_types::{Problem, Timestamp};
 use bifro_config::queues::Shape;
@@ -17,7 +19,6 @@ use bifro_core::queue::{
 use bifro_mqtt::topic::filter_matches;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A request begins no further step after this time.
@@ -29,12 +30,12 @@ const TOO_MANY: &str = "too many replays are unfinished: wait for them, or begin
 pub(super) type WalkKey = (u64, Range<u64>, Vec<(PartitionKey, u64)>);
 
 /// A request, with the partitions as it has found them.
-pub struct Replay {
-    pub id: String,
+pub(super) struct Replay {
+    pub(super) id: String,
     /// When its messages were received, in microseconds since 1970.
-    pub received_us: Range<u64>,
-    pub sources: Vec<Status>,
-    pub target: Option<(Shape, Vec<Status>)>,
+    pub(super) received_us: Range<u64>,
+    pub(super) sources: Vec<Status>,
+    pub(super) target: Option<(Shape, Vec<Status>)>,
 }
 
 /// How far a replay has come.
@@ -65,11 +66,11 @@ impl Replay {
     }
 
     /// Works for some seconds.
-    pub async fn advance(&self, control: &Arc<Control>) -> Result<ReplayProgress, Problem> {
+    pub(super) async fn advance(&self, queues: &Queues) -> Answer<ReplayProgress> {
         // The places in a walk are valid only until a queue is declared anew.
         let all = self.sources.iter().chain(self.target.iter().flat_map(|(_, partitions)| partitions));
         let key = (self.token(), self.received_us.clone(), all.map(|it| (it.key.clone(), it.revision)).collect());
-        let (began, mut walk) = (Instant::now(), control.queues.replays.open(key).await);
+        let (began, mut walk) = (Instant::now(), queues.replays.open(key).await);
         for Status { key, tails: [tail, _], .. } in &self.sources {
             walk.left.entry(key.id.clone()).or_insert(Position::default()..*tail);
         }
@@ -81,19 +82,19 @@ impl Replay {
             match (&self.target, unread) {
                 _ if began.elapsed() >= REQUEST_WORK => break false,
                 (Some((_, partitions)), _) if !walk.copies.is_empty() => {
-                    send_copies(control, &mut walk, partitions).await?
+                    send_copies(&queues.peers, &mut walk, partitions).await?
                 }
-                (_, Some(source)) => self.read(control, &mut walk, source).await?,
+                (_, Some(source)) => self.read(&queues.peers, &mut walk, source).await?,
                 (_, None) => break true,
             }
         };
         Ok(ReplayProgress { id: self.id.clone(), count: walk.count, oldest_at: walk.oldest_at, done })
     }
 
-    async fn read(&self, control: &Arc<Control>, walk: &mut Walk, source: &Status) -> Result<(), Problem> {
+    async fn read(&self, peers: &Peers, walk: &mut Walk, source: &Status) -> Answer<()> {
         let Range { start, end } = walk.left[&source.key.id];
         let op = PartitionOp::ReadKept(start, self.received_us.start);
-        let PartitionOutcome::Batch(batch) = operate(control, &source.key, op).await? else { return Err(deleted()) };
+        let PartitionOutcome::Batch(batch) = operate(peers, &source.key, op).await? else { return Err(deleted()) };
         let mut next = batch.iter().last().map_or(batch.from, |(_, behind)| behind);
         match &self.target {
             Some(_) if start != Position::default() && batch.from != start => {
@@ -104,11 +105,11 @@ impl Replay {
                 )));
             }
             Some((shape, _)) => {
-                let answer = operate(control, &source.key, PartitionOp::PeekRepeats).await?;
+                let answer = operate(peers, &source.key, PartitionOp::PeekRepeats).await?;
                 let PartitionOutcome::Resumed(_, repeats) = answer else { return Err(deleted()) };
                 self.make_copies(walk, &source.key.id, (&batch, end), &repeats, shape);
             }
-            None if self.rewind(control, walk, source, &batch).await? => next = end,
+            None if self.rewind(peers, walk, source, &batch).await? => next = end,
             None => {}
         }
         walk.left.insert(source.key.id.clone(), next..end);
@@ -116,18 +117,12 @@ impl Replay {
     }
 
     /// Returns whether the batch has the first message of the replay.
-    async fn rewind(
-        &self,
-        control: &Arc<Control>,
-        walk: &mut Walk,
-        source: &Status,
-        batch: &Batch,
-    ) -> Result<bool, Problem> {
+    async fn rewind(&self, peers: &Peers, walk: &mut Walk, source: &Status, batch: &Batch) -> Answer<bool> {
         let mut to = batch.from;
         for (entry, behind) in batch.iter() {
             if self.received_us.contains(&entry.received_at_us) {
                 let op = PartitionOp::Rewind { to, oldest_at_us: entry.received_at_us, token: self.token() };
-                walk.count += match try_change(control, source, op).await? {
+                walk.count += match try_change(peers, source, op).await? {
                     PartitionOutcome::Done(count) => count,
                     PartitionOutcome::Full => return Err(Problem::conflict(TOO_MANY)),
                     _ => return Err(deleted()),
@@ -168,10 +163,10 @@ impl Replay {
 }
 
 /// Waits for room only while the target is being read.
-async fn send_copies(control: &Arc<Control>, walk: &mut Walk, partitions: &[Status]) -> Result<(), Problem> {
-    let Some((id, entries)) = walk.copies.front_mut() else { return Ok(()) };
+async fn send_copies(peers: &Peers, walk: &mut Walk, partitions: &[Status]) -> Answer<()> {
+    let (id, entries) = walk.copies.front_mut().expect("the caller has seen a copy");
     let target = partitions.iter().find(|status| status.key.id == *id).ok_or_else(no_leader)?;
-    let PartitionOutcome::Done(taken) = change(control, target, PartitionOp::Copy(entries.clone())).await? else {
+    let PartitionOutcome::Done(taken) = change(peers, target, PartitionOp::Copy(entries.clone())).await? else {
         return Err(deleted());
     };
     *entries = entries.iter().skip(taken as usize).collect();

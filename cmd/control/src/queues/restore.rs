@@ -2,15 +2,15 @@
 //!
 //! The log is read once, to learn which ids each batch may have. A page of the backup then needs only those batches.
 
+use super::Queues;
 use super::partitions::{PartitionKey, operate, read};
 use super::status::survey_whole;
-use crate::Control;
+use crate::Answer;
 use bifro_api_types::Problem;
 use bifro_core::queue::{Entries, EntryId, LogKind, PartitionOp, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
-use std::sync::Arc;
 use std::time::Instant;
 
 /// The part of a log that has been read.
@@ -22,13 +22,8 @@ pub(super) struct Index {
 }
 
 impl Index {
-    async fn catch_up(
-        &mut self,
-        control: &Arc<Control>,
-        partition: &PartitionKey,
-        kind: LogKind,
-    ) -> Result<(), Problem> {
-        let (began, found) = (Instant::now(), survey_whole(control, partition.queue().into()).await?);
+    async fn catch_up(&mut self, queues: &Queues, partition: &PartitionKey, kind: LogKind) -> Answer<()> {
+        let (began, found) = (Instant::now(), survey_whole(queues, partition.queue().into()).await?);
         let status = found.values().flatten().find(|status| status.key == *partition);
         let tail = status.map_or_default(|status| status.tails[kind as usize]);
         // The partition was deleted since.
@@ -36,7 +31,7 @@ impl Index {
             *self = Self::default();
         }
         while self.end.messages < tail.messages
-            && let Some(batch) = read(control, partition, kind, self.end).await?
+            && let Some(batch) = read(&queues.peers, partition, kind, self.end).await?
         {
             let mut bounds = BTreeMap::new();
             for (entry, behind) in batch.iter() {
@@ -52,21 +47,16 @@ impl Index {
     }
 }
 
-pub(crate) async fn restore(
-    control: &Arc<Control>,
-    partition: &PartitionKey,
-    kind: LogKind,
-    entries: &Entries,
-) -> Result<(), Problem> {
-    let revision = control.queues.catalog().revision(&partition.queue());
-    let mut index = control.queues.restores.open((partition.clone(), kind, revision)).await;
-    index.catch_up(control, partition, kind).await?;
+pub(crate) async fn restore(queues: &Queues, partition: &PartitionKey, kind: LogKind, entries: &Entries) -> Answer<()> {
+    let revision = queues.catalog().revision(&partition.queue());
+    let mut index = queues.restores.open((partition.clone(), kind, revision)).await;
+    index.catch_up(queues, partition, kind).await?;
     let mut missing = BTreeSet::from_iter(entries.iter().map(|entry| entry.id));
     for (places, ids) in &index.batches {
         let mut from = places.start;
         while from < places.end
             && missing.range(ids.clone()).next().is_some()
-            && let Some(batch) = read(control, partition, kind, from).await?
+            && let Some(batch) = read(&queues.peers, partition, kind, from).await?
         {
             for (entry, behind) in batch.iter() {
                 missing.remove(&entry.id);
@@ -75,5 +65,5 @@ pub(crate) async fn restore(
         }
     }
     let entries = entries.iter().filter(|entry| missing.contains(&entry.id)).collect();
-    operate(control, partition, PartitionOp::Restore(kind, entries, super::random())).await.map(drop)
+    operate(&queues.peers, partition, PartitionOp::Restore(kind, entries, super::random())).await.map(drop)
 }

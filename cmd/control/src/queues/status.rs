@@ -3,18 +3,20 @@
 use super::catalog::{Catalog, Declared};
 use super::partitions::{Led, PartitionKey};
 use super::{QueueKey, Queues};
+use crate::Answer;
 use crate::calls::Call;
-use crate::walk::{RETRY_PAUSE, no_leader};
-use crate::{Control, clock, lock};
+use crate::calls::walk::{RETRY_PAUSE, no_leader};
+use bifro_access::lock;
 use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState, SampleMessage};
 use bifro_api_types::status::{QueueTrouble, TroubledQueue};
-use bifro_api_types::{Problem, Timestamp, Unanswered};
+use bifro_api_types::{Timestamp, Unanswered};
 use bifro_broker::TenantPolicy;
 use bifro_connect::Findings;
 use bifro_core::ids::NodeId;
 use bifro_core::jobs::NEEDS_MAXIMUM_QOS_1;
 use bifro_core::queue::{PartitionReport, Position, QueueSelector, Terms};
 use bifro_core::timing::FAILOVER;
+use bifro_events::clock;
 use bifro_mqtt::topic::filter_matches;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +34,7 @@ pub(super) const UNDECLARED: &str =
 const DISPUTED: &str =
     "it is declared in different ways, and the latest change holds: make the files of all nodes equal";
 
-calls! { ReportPartitions = "report_partitions" }
+calls! { Queues: ReportPartitions = "report_partitions" }
 
 /// How the reader of a partition is doing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -40,7 +42,6 @@ pub(super) struct Condition {
     pub(super) reader: Option<u64>,
     pub(super) state: QueueState,
     pub(super) problem: Option<String>,
-    #[serde(default)]
     pub(super) findings: Option<Findings>,
 }
 
@@ -61,9 +62,7 @@ pub struct Status {
     /// The revision of its queue in the leader's catalog.
     pub(crate) revision: u64,
     /// The bytes that its backlog may have now.
-    #[serde(default)]
     pub room: u64,
-    #[serde(default)]
     findings: Option<Findings>,
     /// Its connector is paused by a restore or in a copy.
     #[serde(default)]
@@ -116,7 +115,7 @@ impl Status {
             findings,
             is_open: !report.terms.filters.is_empty(),
             awaits_resume: catalog.get(&key.queue()).is_some_and(|it| it.definition.connector().is_some())
-                && queues.directory.awaits_resume(&key.tenant, &key.id.queue),
+                && queues.store.directory.awaits_resume(&key.tenant, &key.id.queue),
         }
     }
 
@@ -149,10 +148,10 @@ struct ReportPartitions(QueueSelector);
 impl Call for ReportPartitions {
     type Answer = (Vec<u16>, Vec<Status>);
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        let led = Led::read(&control.queues, self.0).await?;
-        let catalog = control.queues.catalog();
-        let partitions = led.partitions.iter().map(|(key, report)| Status::of(&control.queues, &catalog, key, report));
+    async fn run(self, queues: &Arc<Queues>) -> Answer<Self::Answer> {
+        let led = Led::read(queues, self.0).await?;
+        let catalog = queues.catalog();
+        let partitions = led.partitions.iter().map(|(key, report)| Status::of(queues, &catalog, key, report));
         Ok((led.ranges.iter().map(|range| range.0).collect(), partitions.collect()))
     }
 }
@@ -166,32 +165,29 @@ pub(crate) struct Survey {
     pub(super) is_whole: bool,
 }
 
-pub(crate) async fn survey(control: &Arc<Control>, which: QueueSelector) -> Survey {
-    let catalog = control.queues.catalog();
+pub(crate) async fn survey(queues: &Queues, which: QueueSelector) -> Survey {
+    let catalog = queues.catalog();
     let declared = catalog.declared().map(|(key, _)| key).filter(|key| which.has(&key.tenant, &key.name));
-    let mut queues: BTreeMap<_, _> = declared.map(|key| (key.clone(), Vec::new())).collect();
-    let (nodes, unanswered) = control.call_all(ReportPartitions(which)).await.split();
+    let mut found: BTreeMap<_, _> = declared.map(|key| (key.clone(), Vec::new())).collect();
+    let (nodes, unanswered) = queues.peers.call_all(ReportPartitions(which)).await.split();
     let (ranges, all): (Vec<_>, Vec<_>) = nodes.unzip();
     let answered = BTreeSet::from_iter(ranges.into_iter().flatten()).len();
-    let is_whole = control.queues.placement.get().is_some_and(|placement| answered == usize::from(placement.ranges));
+    let is_whole = queues.placement.get().is_some_and(|placement| answered == usize::from(placement.ranges));
     // A deposed leader may not know yet. It has no newer declaration and no more messages than its successor.
     let mut all = Vec::from_iter(all.into_iter().flatten());
     bifro_core::sort::by(&mut all, |one, other| {
         (&one.key, other.revision, other.tails).cmp(&(&other.key, one.revision, one.tails))
     });
     all.dedup_by(|one, other| one.key == other.key);
-    all.into_iter().for_each(|status| queues.entry(status.key.queue()).or_default().push(status));
-    Survey { queues, unanswered, is_whole }
+    all.into_iter().for_each(|status| found.entry(status.key.queue()).or_default().push(status));
+    Survey { queues: found, unanswered, is_whole }
 }
 
 /// As [`survey`], for a request that must miss no partition. Any range may have one of an earlier declaration.
-pub(crate) async fn survey_whole(
-    control: &Arc<Control>,
-    which: QueueSelector,
-) -> Result<BTreeMap<QueueKey, Vec<Status>>, Problem> {
+pub(crate) async fn survey_whole(queues: &Queues, which: QueueSelector) -> Answer<BTreeMap<QueueKey, Vec<Status>>> {
     let began = Instant::now();
     loop {
-        let found = survey(control, which.clone()).await;
+        let found = survey(queues, which.clone()).await;
         if found.is_whole {
             return Ok(found.queues);
         }
@@ -203,9 +199,9 @@ pub(crate) async fn survey_whole(
 }
 
 /// The name of a queue that would refuse a message now. The queue of `sender` does not get it.
-pub(super) async fn full_queue(control: &Arc<Control>, sender: &QueueKey, topic: &str) -> Option<String> {
+pub(super) async fn full_queue(queues: &Queues, sender: &QueueKey, topic: &str) -> Option<String> {
     let which = QueueSelector { tenant: Some(sender.tenant.clone()), name: None };
-    let (found, catalog) = (survey(control, which).await.queues, control.queues.catalog());
+    let (found, catalog) = (survey(queues, which).await.queues, queues.catalog());
     let wants = |terms: &Terms| !terms.drops_oldest && terms.filters.iter().any(|it| filter_matches(it, topic));
     let refuses = |status: &Status| status.key.id.share.has(topic) && status.shown.bytes >= status.shown.bytes_max;
     let mut full = found.into_iter().filter(|(key, partitions)| key != sender && partitions.iter().any(refuses));
@@ -233,7 +229,7 @@ fn full_windows(queues: &Queues, declared: &Declared, queue: &Queue) -> Option<S
     })
 }
 
-pub fn show(queues: &Queues, key: &QueueKey, partitions: &[Status], unanswered: &[Unanswered]) -> Queue {
+pub(super) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status], unanswered: &[Unanswered]) -> Queue {
     let catalog = queues.catalog();
     let (declared, shown) = (catalog.get(key), partitions.iter().map(|status| &status.shown));
     let sum = |of: fn(&QueuePartition) -> u64| shown.clone().map(of).sum();

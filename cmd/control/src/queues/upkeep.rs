@@ -3,17 +3,15 @@
 //! Nothing here deletes a message. A partition that is no longer declared is closed, its reader empties it, and then it
 //! is pruned.
 
-use super::QueueKey;
 use super::catalog::{Catalog, Known};
 use super::partitions::{Led, OnPartition, PartitionKey, check};
 use super::status::UNDECLARED;
-use crate::Control;
+use super::{QueueKey, Queues};
+use crate::Answer;
 use crate::calls::Call;
-use crate::tasks::join_all;
-use crate::walk::{RETRY_PAUSE, no_leader};
-use bifro_api_types::Problem;
+use crate::calls::walk::{RETRY_PAUSE, no_leader};
+use crate::local::tasks::{join_all, join_limited};
 use bifro_core::queue::{PartitionOp, PartitionReport, Terms};
-use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +23,7 @@ const DECLARATION_WAIT: Duration = Duration::from_secs(6);
 /// Operations that are under way at one time.
 pub(super) const AT_ONCE: usize = 64;
 
-calls! { DeclareQueue = "declare_queue" }
+calls! { Queues: DeclareQueue = "declare_queue" }
 
 /// The partitions of a queue that belong here, with their terms.
 fn wanted<'a>(known: &'a Known, led: &'a Led) -> impl Iterator<Item = (PartitionKey, Terms)> {
@@ -37,12 +35,12 @@ fn wanted<'a>(known: &'a Known, led: &'a Led) -> impl Iterator<Item = (Partition
     })
 }
 
-async fn declare(control: &Arc<Control>, led: &Led, partition: PartitionKey, terms: Terms) -> Result<(), Problem> {
+async fn declare(queues: &Arc<Queues>, led: &Led, partition: PartitionKey, terms: Terms) -> Answer<()> {
     let op = PartitionOp::Declare(terms, super::random());
     let is_new = !led.partitions.contains_key(&partition);
-    check(OnPartition(partition.clone(), op).run(control).await?)?;
+    check(OnPartition(partition.clone(), op).run(queues).await?)?;
     if is_new {
-        super::pools::join(control, partition).await;
+        super::pools::join(queues, partition).await;
     }
     Ok(())
 }
@@ -55,32 +53,32 @@ impl Call for DeclareQueue {
     const IS_SERVED_EARLY: bool = true;
     type Answer = Vec<u8>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Vec<u8>, Problem> {
-        let catalog = control.queues.catalog();
-        control.queues.install_hooks(&catalog).await;
+    async fn run(self, queues: &Arc<Queues>) -> Answer<Vec<u8>> {
+        let catalog = queues.catalog();
+        queues.install_hooks(&catalog).await;
         let Some(known) = catalog.queues.get(&self.0).filter(|known| known.revision >= self.1) else {
             return Ok(Vec::new());
         };
-        let led = Led::read(&control.queues, self.0.into()).await?;
+        let led = Led::read(queues, self.0.into()).await?;
         let declare = async |(partition, terms): (PartitionKey, Terms)| {
             // The second declaration removes old filters, now that the new ones are in place.
-            declare(control, &led, partition.clone(), terms.clone()).await?;
-            declare(control, &led, partition.clone(), terms).await.map(|()| partition.id.share.index)
+            declare(queues, &led, partition.clone(), terms.clone()).await?;
+            declare(queues, &led, partition.clone(), terms).await.map(|()| partition.id.share.index)
         };
         let declared = join_all(Vec::from_iter(wanted(known, &led).map(declare))).await;
-        control.queues.wake.notify_one();
+        queues.wake.notify_one();
         declared.into_iter().collect()
     }
 }
 
 /// Returns when all partitions of a queue have its terms, so that it gets every message from now on.
-pub(crate) async fn establish(control: &Arc<Control>, key: &QueueKey) -> Result<(), Problem> {
-    let (catalog, began, mut done) = (control.queues.catalog(), Instant::now(), BTreeSet::new());
+pub(crate) async fn establish(queues: &Queues, key: &QueueKey) -> Answer<()> {
+    let (catalog, began, mut done) = (queues.catalog(), Instant::now(), BTreeSet::new());
     let known = catalog.queues.get(key).map(Arc::as_ref);
     let Some(Known { declared: Some(declared), revision, .. }) = known else { return Ok(()) };
     loop {
-        let members = control.peers.members().0;
-        let calls = members.iter().map(|member| control.call(member, DeclareQueue(key.clone(), *revision)));
+        let members = queues.peers.members().0;
+        let calls = members.iter().map(|member| queues.peers.call(member, DeclareQueue(key.clone(), *revision)));
         let mut problem = no_leader();
         for answer in join_all(Vec::from_iter(calls)).await {
             match answer {
@@ -101,7 +99,7 @@ pub(crate) async fn establish(control: &Arc<Control>, key: &QueueKey) -> Result<
 
 /// Closes or prunes a partition that its queue no longer has. That needs evidence, because this node may merely lack a
 /// record.
-async fn retire(control: &Arc<Control>, catalog: &Catalog, partition: &PartitionKey, report: &PartitionReport) {
+async fn retire(queues: &Arc<Queues>, catalog: &Catalog, partition: &PartitionKey, report: &PartitionReport) {
     let (key, is_closed) = (partition.queue(), report.terms.filters.is_empty());
     let Some(known) = catalog.queues.get(&key).filter(|known| known.revision >= report.terms.revision) else { return };
     let op = match &known.declared {
@@ -114,28 +112,26 @@ async fn retire(control: &Arc<Control>, catalog: &Catalog, partition: &Partition
         _ if is_closed && report.usage().iter().any(|&bytes| bytes > 0) => return,
         _ if is_closed => PartitionOp::Prune,
         // The partitions of the new layout take over first.
-        _ if establish(control, &key).await.is_ok() => PartitionOp::Close,
+        _ if establish(queues, &key).await.is_ok() => PartitionOp::Close,
         _ => return,
     };
     if matches!(op, PartitionOp::Close) && known.declared.is_none() && partition.id.share.index == 0 {
         tracing::warn!(tenant = key.tenant, queue = key.name, "{UNDECLARED}");
     }
     // It is tried again in the next round.
-    let _ = OnPartition(partition.clone(), op).run(control).await;
+    let _ = OnPartition(partition.clone(), op).run(queues).await;
 }
 
 /// One round. Returns whether it has declared a partition.
-pub(super) async fn run(control: &Arc<Control>, catalog: &Catalog, led: &Led) -> bool {
+pub(super) async fn run(queues: &Arc<Queues>, catalog: &Catalog, led: &Led) -> bool {
     let is_due = |(partition, terms): &(PartitionKey, Terms)| {
         led.partitions
             .get(partition)
             .is_none_or(|report| report.terms.revision <= terms.revision && report.terms != *terms)
     };
     let due = catalog.queues.values().flat_map(|known| wanted(known, led)).filter(is_due);
-    let declarations: Vec<_> = due.map(|(partition, terms)| declare(control, led, partition, terms)).collect();
-    let outcomes: Vec<_> = stream::iter(declarations).buffer_unordered(AT_ONCE).collect().await;
-    let retirements: Vec<_> =
-        led.partitions.iter().map(|(key, report)| retire(control, catalog, key, report)).collect();
-    stream::iter(retirements).buffer_unordered(AT_ONCE).count().await;
+    let declarations = due.map(|(partition, terms)| declare(queues, led, partition, terms));
+    let outcomes = join_limited(AT_ONCE, declarations).await;
+    join_limited(AT_ONCE, led.partitions.iter().map(|(key, report)| retire(queues, catalog, key, report))).await;
     outcomes.iter().any(Result::is_ok)
 }

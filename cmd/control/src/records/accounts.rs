@@ -6,19 +6,21 @@
 //! A node that was frozen, or cut off from half of the nodes, makes logins and wills wait until it has compared. While
 //! it is cut off, it admits the users that it knows.
 
-use super::calls::{Call, Member};
-use super::files::refill::check_source;
-use super::tasks::spawn;
-use super::{Control, clock, deletion};
-use super::{pauses, replication};
+use super::{RecordStore, check_source, pauses, replication};
+use crate::Answer;
+use crate::calls::{Call, Member, Peers};
 use crate::cells::Phase;
+use crate::local::tasks::spawn;
+use crate::policies::was_deleted;
 use bifro_access::accounts::{AccountEntry, Differences, Key, Runs, Snapshot, Summary};
 use bifro_access::auth::users::UserSource;
 use bifro_api_types::{Problem, Unanswered};
-use bifro_broker::TenantPolicy;
+use bifro_broker::{AdminCommand, TenantPolicy};
 use bifro_core::fair;
 use bifro_core::ids::keyed_hash;
 use bifro_core::timing::ROUTE_LEASE_OVER;
+use bifro_core::timing::api::SHARD_TIMEOUT;
+use bifro_events::clock;
 use futures_util::future::OptionFuture;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -34,41 +36,49 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long logins wait for a live node that does not answer, once another node has answered.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-calls! { Merge = "merge_accounts", Digest = "digest_accounts", Compare = "compare_accounts" }
+calls! { RecordStore: Merge = "merge_accounts", Digest = "digest_accounts", Compare = "compare_accounts" }
 
 /// Gives a node entries. It answers when they are in force, and tells whether they are on a disk.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Merge(pub(super) Vec<AccountEntry>);
+pub(crate) struct Merge(pub(crate) Vec<AccountEntry>);
 
 impl Call for Merge {
     const TIMEOUT: Duration = Duration::from_secs(6);
     const IS_SERVED_EARLY: bool = true;
     type Answer = bool;
 
-    async fn run(self, control: &Arc<Control>) -> Result<bool, Problem> {
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<bool> {
         // Usage must not be saved between a deletion and the reset of the counters.
         let deletes = self.0.iter().any(|entry| matches!(entry.key(), Some(Key::Gone(_))));
-        let _saving = OptionFuture::from(deletes.then(|| control.meter.saving.lock())).await;
-        let (consequences, saved) = control.accounts.merge(self.0, clock::now()).await;
-        report_size(control);
-        if !control.state().readiness.is_starting() {
-            control.enforcer.apply_accounts(&consequences).await;
+        let _saving = OptionFuture::from(deletes.then(|| store.saving_usage.lock())).await;
+        let (consequences, saved) = store.accounts.merge(self.0, clock::now()).await;
+        report_size(store);
+        if !store.local.state.readiness.is_starting() {
+            store.enforcer.apply_accounts(&consequences).await;
             for tenant in &consequences.gone {
-                deletion::forget(control, tenant).await;
+                forget(store, tenant).await;
             }
         }
         saved.map_err(|error| {
             tracing::error!(%error, "users, rules and usage cannot be saved in node.data_dir");
-            let detail = format!("this is in force, but {} could not save it ({error})", control.local.node());
+            let detail = format!("this is in force, but {} could not save it ({error})", store.local.node());
             Problem::storage(detail)
         })
     }
 }
 
-fn report_size(control: &Control) {
-    let Summary { users, bytes, .. } = control.accounts.snapshot().total();
-    control.metrics().users.set(users);
-    control.metrics().accounts_bytes.set(bytes);
+/// Drops what this node remembers of a tenant that was deleted.
+async fn forget(store: &RecordStore, tenant: &str) {
+    // A shard that does not answer in time still runs the command.
+    let _ = store.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::ResetTraffic(tenant.into(), reply)).await;
+    store.followers().iter().for_each(|follower| follower.forget(tenant));
+    store.local.reporter.forget(tenant);
+}
+
+fn report_size(store: &RecordStore) {
+    let Summary { users, bytes, .. } = store.accounts.snapshot().total();
+    store.local.metrics.users.set(users);
+    store.local.metrics.accounts_bytes.set(bytes);
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -78,8 +88,8 @@ impl Call for Digest {
     const IS_SERVED_EARLY: bool = true;
     type Answer = u64;
 
-    async fn run(self, control: &Arc<Control>) -> Result<u64, Problem> {
-        check_source(&*control.accounts).map(|()| control.accounts.snapshot().digest())
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<u64> {
+        check_source(&*store.accounts).map(|()| store.accounts.snapshot().digest())
     }
 }
 
@@ -90,32 +100,28 @@ impl Call for Compare {
     const IS_SERVED_EARLY: bool = true;
     type Answer = Differences;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Differences, Problem> {
-        Ok(control.accounts.snapshot().differences(&self.0))
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<Differences> {
+        Ok(store.accounts.snapshot().differences(&self.0))
     }
 }
 
 /// Runs a change of a tenant's users on one node, the *writer*. All nodes choose the same, so that two changes cannot
 /// undo each other. A node that is not ready answers `None`, and the next one takes over. The same happens if a
 /// node is too old for the call.
-pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
-    control: &Arc<Control>,
-    tenant: &str,
-    call: C,
-) -> Result<T, Problem> {
-    let mut live = control.peers.members_in_any_state().0;
-    if live.len() > 1 && !control.peers.works() {
+pub(crate) async fn at_writer<T, C: Call<Answer = Option<T>>>(peers: &Peers, tenant: &str, call: C) -> Answer<T> {
+    let mut live = peers.members_in_any_state().0;
+    if live.len() > 1 && !peers.works() {
         live.retain(|member| member.remote.is_some());
     }
     bifro_core::sort::by_key(&mut live, |member| keyed_hash(member.id.0, &[tenant.as_bytes()]));
     for member in live {
         let gone = async {
-            while control.peers.members_in_any_state().0.iter().any(|live| live.nonce == member.nonce) {
+            while peers.members_in_any_state().0.iter().any(|live| live.nonce == member.nonce) {
                 tokio::time::sleep(WATCH_INTERVAL).await;
             }
         };
         tokio::select! {
-            answer = control.call(&member, call.clone()) => match answer {
+            answer = peers.call(&member, call.clone()) => match answer {
                 Ok(Some(answer)) => return Ok(answer),
                 Err(problem) if !problem.older_release => return Err(problem),
                 _ => {}
@@ -128,7 +134,7 @@ pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
 
 /// Makes the writes for one tenant wait for each other, so that each reads what the one before has written.
 #[derive(Debug)]
-pub(super) struct Writers([tokio::sync::Mutex<()>; 256]);
+pub(crate) struct Writers([tokio::sync::Mutex<()>; 256]);
 
 impl Default for Writers {
     fn default() -> Self {
@@ -137,38 +143,38 @@ impl Default for Writers {
 }
 
 impl Writers {
-    pub(super) async fn turn(&self, tenant: &str) -> tokio::sync::MutexGuard<'_, ()> {
+    pub(crate) async fn turn(&self, tenant: &str) -> tokio::sync::MutexGuard<'_, ()> {
         self.0[keyed_hash(0, &[tenant.as_bytes()]) as usize % self.0.len()].lock().await
     }
 }
 
 /// A change of one tenant's entries. It holds the tenant's turn.
 pub struct Writing<'a> {
-    control: &'a Arc<Control>,
-    pub(super) tenant: &'a str,
+    store: &'a Arc<RecordStore>,
+    pub(crate) tenant: &'a str,
     pub snapshot: Arc<Snapshot>,
     _turn: tokio::sync::MutexGuard<'a, ()>,
 }
 
 impl<'a> Writing<'a> {
-    pub async fn begin(control: &'a Arc<Control>, tenant: &'a str) -> Result<Self, Problem> {
-        if let Some(caught_up) = control.accounts.catching_up()
+    pub async fn begin(store: &'a Arc<RecordStore>, tenant: &'a str) -> Answer<Self> {
+        if let Some(caught_up) = store.accounts.catching_up()
             && !caught_up.await
         {
             return Err(Problem::unavailable("this node is fetching the changes that it has missed: try again"));
         }
-        let _turn = control.writers.turn(tenant).await;
-        Ok(Self { control, tenant, snapshot: control.accounts.snapshot(), _turn })
+        let _turn = store.writers.turn(tenant).await;
+        Ok(Self { store, tenant, snapshot: store.accounts.snapshot(), _turn })
     }
 
     /// How many users the tenant may still add. `None` without a limit.
-    pub(super) fn room(&self) -> Option<u64> {
-        let most = self.control.local.policies.policy(self.tenant).0.users_max;
+    pub(crate) fn room(&self) -> Option<u64> {
+        let most = self.store.local.policies.policy(self.tenant).0.users_max;
         (most != 0).then(|| u64::from(most).saturating_sub(self.snapshot.summary(self.tenant).users))
     }
 
     /// Checks the limits. Entries that add no user and no list always pass.
-    pub(super) fn check(&self, entries: &[AccountEntry]) -> Result<(), Problem> {
+    pub(crate) fn check(&self, entries: &[AccountEntry]) -> Answer<()> {
         let (mut added_users, mut added_bytes) = (0, 0);
         for entry in entries {
             let (before, now) = (self.snapshot.entry(entry.text()).map_or_default(Summary::of), Summary::of(entry));
@@ -178,10 +184,10 @@ impl<'a> Writing<'a> {
         }
         let (own, total) =
             (self.snapshot.summary(self.tenant).bytes + added_bytes, self.snapshot.total().bytes + added_bytes);
-        let detail = if self.control.local.policies.is_deleting(self.tenant) {
+        let detail = if self.store.local.policies.is_deleting(self.tenant) {
             return Err(Problem::conflict("the tenant is being deleted"));
-        } else if self.control.local.policies.is_deleted(self.tenant) {
-            return Err(deletion::was_deleted(self.tenant));
+        } else if self.store.local.policies.is_deleted(self.tenant) {
+            return Err(was_deleted(self.tenant));
         } else if let Some(room) = self.room().filter(|&room| added_users > room) {
             format!("the tenant's users_max allows {room} more users: delete some, or have the limit raised")
         } else if added_bytes > 0 && !fair::has_room(own, total, ACCOUNTS_BYTES_MAX) {
@@ -189,32 +195,32 @@ impl<'a> Writing<'a> {
         } else {
             return Ok(());
         };
-        self.control.metrics().records_refused.add(1);
+        self.store.local.metrics.records_refused.add(1);
         Err(Problem::conflict(detail))
     }
 
-    pub async fn commit(self, entries: Vec<AccountEntry>) -> Result<Vec<Unanswered>, Problem> {
+    pub async fn commit(self, entries: Vec<AccountEntry>) -> Answer<Vec<Unanswered>> {
         self.check(&entries)?;
-        write(self.control, entries).await
+        write(self.store, entries).await
     }
 }
 
 /// Gives entries to the other live nodes. Returns for each that has answered whether it has a disk.
-pub(super) async fn spread(control: &Arc<Control>, entries: &[AccountEntry]) -> (Vec<bool>, Vec<Unanswered>) {
+pub(crate) async fn spread(peers: &Peers, entries: &[AccountEntry]) -> (Vec<bool>, Vec<Unanswered>) {
     let (saved, unanswered) =
-        control.call_some(|node| (node != control.local.node()).then(|| Merge(entries.to_vec()))).await.split();
+        peers.call_some(|node| (node != peers.local.node()).then(|| Merge(entries.to_vec()))).await.split();
     (saved.collect(), unanswered)
 }
 
 /// Writes entries on all live nodes. The others, which it returns, fetch them later.
-pub(super) async fn write(control: &Arc<Control>, entries: Vec<AccountEntry>) -> Result<Vec<Unanswered>, Problem> {
-    if control.state().readiness.phase() == Phase::Draining {
+pub(crate) async fn write(store: &Arc<RecordStore>, entries: Vec<AccountEntry>) -> Answer<Vec<Unanswered>> {
+    if store.local.state.readiness.phase() == Phase::Draining {
         return Err(Problem::unavailable("the node is stopping: use another node"));
     }
-    let (saved, unanswered) = spread(control, &entries).await;
+    let (saved, unanswered) = spread(&store.peers, &entries).await;
     let elsewhere = saved.iter().filter(|&&is_on_disk| is_on_disk).count();
     // A cluster that has fewer than two disks cannot do better.
-    let has_all = unanswered.is_empty() && (!saved.is_empty() || control.peers.is_alone());
+    let has_all = unanswered.is_empty() && (!saved.is_empty() || store.peers.is_alone());
     let too_few = || {
         let reasons = Vec::from_iter(unanswered.iter().map(|node| &*node.reason)).join("; ");
         Problem::unavailable(format!(
@@ -224,7 +230,7 @@ pub(super) async fn write(control: &Arc<Control>, entries: Vec<AccountEntry>) ->
     if elsewhere == 0 && !has_all {
         return Err(too_few());
     }
-    match Merge(entries).run(control).await {
+    match Merge(entries).run(store).await {
         _ if elsewhere >= 2 => Ok(unanswered),
         Ok(is_on_disk) if is_on_disk || has_all => Ok(unanswered),
         Ok(_) => Err(too_few()),
@@ -233,14 +239,14 @@ pub(super) async fn write(control: &Arc<Control>, entries: Vec<AccountEntry>) ->
 }
 
 /// Fetches what another node has.
-pub(super) async fn fetch(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
-    let mut from = (control.call(member, Digest {}).await? != control.accounts.snapshot().digest()).then(String::new);
+pub(crate) async fn fetch(store: &Arc<RecordStore>, member: &Member) -> Answer<()> {
+    let mut from = (store.peers.call(member, Digest {}).await? != store.accounts.snapshot().digest()).then(String::new);
     while let Some(key) = from {
         let Differences { entries, next } =
-            control.call(member, Compare(control.accounts.snapshot().runs(&key))).await?;
+            store.peers.call(member, Compare(store.accounts.snapshot().runs(&key))).await?;
         if !entries.is_empty() {
             // A failure to save is logged, and the next write saves all.
-            let _ = Merge(entries).run(control).await;
+            let _ = Merge(entries).run(store).await;
         }
         from = next;
     }
@@ -248,14 +254,14 @@ pub(super) async fn fetch(control: &Arc<Control>, member: &Member) -> Result<(),
 }
 
 /// Fetches what the other nodes have, however long that takes. Then it starts the regular comparisons.
-pub(super) async fn start(control: &Arc<Control>) {
-    report_size(control);
-    if control.state().seeds.is_none() {
+pub(crate) async fn start(store: &Arc<RecordStore>) {
+    report_size(store);
+    if store.local.state.seeds.is_none() {
         return;
     }
     let mut watch = Watch { compared: BTreeSet::new(), may_be_behind: true, fetched_since: None, pauses: 0 };
-    watch.look(control).await;
-    let (watched, comparing) = (control.clone(), control.clone());
+    watch.look(store).await;
+    let (watched, comparing) = (store.clone(), store.clone());
     spawn(async move {
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
@@ -274,9 +280,9 @@ pub(super) async fn start(control: &Arc<Control>) {
 }
 
 /// Fetches the users and rules, and the directory with its bans and suspensions.
-async fn fetch_rights(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
-    fetch(control, member).await?;
-    replication::compare(control, member).await
+async fn fetch_rights(store: &Arc<RecordStore>, member: &Member) -> Answer<()> {
+    fetch(store, member).await?;
+    replication::compare(store, member).await
 }
 
 /// Decides whether logins and wills may go on.
@@ -292,12 +298,12 @@ struct Watch {
 }
 
 impl Watch {
-    async fn look(&mut self, control: &Arc<Control>) {
-        if std::mem::replace(&mut self.pauses, pauses::count(control)) != self.pauses {
+    async fn look(&mut self, store: &Arc<RecordStore>) {
+        if std::mem::replace(&mut self.pauses, pauses::count(store)) != self.pauses {
             (self.may_be_behind, self.compared) = (true, BTreeSet::new());
             self.fetched_since = None;
         }
-        let (live, dead) = control.peers.members();
+        let (live, dead) = store.peers.members();
         let is_cut_off = live.len() <= dead.len();
         self.may_be_behind |= is_cut_off;
         self.compared.retain(|nonce| live.iter().any(|member| member.nonce == *nonce));
@@ -309,9 +315,9 @@ impl Watch {
         let mut has_failed = false;
         for member in &new {
             if !self.may_be_behind || gives_up {
-                let (control, member) = (control.clone(), member.clone());
-                spawn(async move { _ = fetch(&control, &member).await });
-            } else if fetch_rights(control, member).await.is_ok() {
+                let (store, member) = (store.clone(), member.clone());
+                spawn(async move { _ = fetch(&store, &member).await });
+            } else if fetch_rights(store, member).await.is_ok() {
                 self.fetched_since.get_or_insert_with(Instant::now);
             } else {
                 has_failed = true;
@@ -319,12 +325,12 @@ impl Watch {
             }
             self.compared.insert(member.nonce);
         }
-        if has_failed || pauses::count(control) != self.pauses {
-            return control.accounts.doubt();
+        if has_failed || pauses::count(store) != self.pauses {
+            return store.accounts.doubt();
         }
         self.fetched_since = None;
         self.may_be_behind &= is_cut_off || new.is_empty();
         // The others may be back at any moment, so each login waits for the next look.
-        control.accounts.confirm(if is_cut_off { Duration::ZERO } else { ROUTE_LEASE_OVER });
+        store.accounts.confirm(if is_cut_off { Duration::ZERO } else { ROUTE_LEASE_OVER });
     }
 }

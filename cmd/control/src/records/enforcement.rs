@@ -1,19 +1,20 @@
 //! Puts bans, settings of tenants and changes of users in force on this node's shards.
 
-use super::clock::{self, STEP_US};
-use super::local::Local;
-use super::lock;
-use super::shards::DISCONNECTED_PER_TURN;
-use super::tasks::spawn;
-use crate::tenants::Overrides;
+use crate::Answer;
+use crate::local::Local;
+use crate::local::shards::DISCONNECTED_PER_TURN;
+use crate::local::tasks::spawn;
+use crate::policies::Overrides;
 use bifro_access::accounts::Consequences;
 use bifro_access::directory::{Directory, PLANS, Record, SETTINGS, bans};
+use bifro_access::lock;
 use bifro_access::revocations::Revocations;
-use bifro_api_types::Problem;
 use bifro_broker::{AdminCommand, ClientAction, Disconnection, RevokedUsers};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection};
 use bifro_core::client::ClientInfo;
 use bifro_core::timing::api::SHARD_TIMEOUT;
+use bifro_events::clock;
+use bifro_events::clock::STEP_US;
 use bifro_mqtt::reason::Reason;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,10 +53,10 @@ impl Selection for OfUsers {
 }
 
 #[derive(Debug)]
-pub(super) struct Enforcer {
+pub(crate) struct Enforcer {
     local: Arc<Local>,
     directory: Arc<Directory>,
-    pub(super) revocations: Arc<Revocations>,
+    pub(crate) revocations: Arc<Revocations>,
     /// A shard has not taken the last bans.
     owes_bans: AtomicBool,
     /// Changes that a busy shard has not applied to all its clients. They are tried again until it has.
@@ -65,7 +66,7 @@ pub(super) struct Enforcer {
 
 impl Enforcer {
     /// Puts the stored settings in force. Call it before the shards start.
-    pub(super) fn new(local: Arc<Local>, directory: Arc<Directory>, revocations: Arc<Revocations>) -> Self {
+    pub(crate) fn new(local: Arc<Local>, directory: Arc<Directory>, revocations: Arc<Revocations>) -> Self {
         revocations.set_bans(directory.bans().map(Arc::new));
         let (owes_bans, owed_accounts, owed_tenants) = Default::default();
         let enforcer = Self { local, directory, revocations, owes_bans, owed_accounts, owed_tenants };
@@ -74,14 +75,14 @@ impl Enforcer {
     }
 
     /// Gives the shards the stored bans, and from then on follows the time.
-    pub(super) async fn start(self: &Arc<Self>) {
+    pub(crate) async fn start(self: &Arc<Self>) {
         self.enforce_bans().await;
         spawn(self.clone().follow_clock());
         spawn(self.clone().retry_owed());
     }
 
     /// Puts in force what these new records have changed.
-    pub(super) async fn apply(&self, records: &[Record]) {
+    pub(crate) async fn apply(&self, records: &[Record]) {
         self.announce_tenants(self.load(|prefix| names_in(prefix, records))).await;
         if records.iter().any(|record| record.key.starts_with(bans::RECORDS)) {
             self.enforce_bans().await;
@@ -89,7 +90,7 @@ impl Enforcer {
     }
 
     /// Disconnects the clients that have lost their user, and applies new rules to the others.
-    pub(super) async fn apply_accounts(&self, consequences: &Consequences) {
+    pub(crate) async fn apply_accounts(&self, consequences: &Consequences) {
         let Consequences { revoked, reruled, gone } = consequences;
         let mut outcome = self.recheck(reruled.clone()).await;
         if !revoked.is_empty() {
@@ -108,7 +109,7 @@ impl Enforcer {
     }
 
     /// What the API has set for a tenant, or for a plan.
-    pub(super) fn overrides_of(&self, prefix: &str, name: &str) -> Overrides {
+    pub(crate) fn overrides_of(&self, prefix: &str, name: &str) -> Overrides {
         let prefix = format!("{prefix}{name}/");
         let pair = |record: &Record| (record.key[prefix.len()..].to_owned(), record.value.clone());
         self.directory.read(&prefix, "", |records| records.map(pair).collect())
@@ -122,23 +123,28 @@ impl Enforcer {
         for plan in names(PLANS) {
             changed.extend(policies.set_plan(&plan, self.overrides_of(PLANS, &plan), registry));
         }
-        let is_changed = |tenant: &String| policies.set(tenant, self.overrides_of(SETTINGS, tenant), registry);
-        changed.extend(names(SETTINGS).into_iter().filter(is_changed));
+        for tenant in names(SETTINGS) {
+            let is_changed = policies.set(&tenant, self.overrides_of(SETTINGS, &tenant), registry);
+            if is_changed {
+                changed.insert(tenant);
+            }
+        }
         changed
     }
 
     /// Makes all shards take a tenant from the registry.
-    pub(super) async fn introduce(&self, tenant: &str) -> Result<(), Problem> {
+    pub(crate) async fn introduce(&self, tenant: &str) -> Answer<()> {
         self.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Tenant(tenant.into(), reply)).await.map(drop)
     }
 
     /// Tells the shards of new settings, and applies them to connected clients.
-    pub(super) async fn announce_tenants(&self, changed: BTreeSet<String>) {
+    pub(crate) async fn announce_tenants(&self, changed: BTreeSet<String>) {
         let mut outcome = Ok(());
         for tenant in &changed {
             outcome = outcome.and(self.introduce(tenant).await);
         }
-        if outcome.and(self.recheck(changed.clone()).await).is_err() {
+        let rechecked = self.recheck(changed.clone()).await;
+        if outcome.and(rechecked).is_err() {
             lock(&self.owed_tenants).extend(changed);
         }
     }
@@ -156,7 +162,7 @@ impl Enforcer {
     }
 
     /// Applies the current settings and rules to the clients of some tenants.
-    async fn recheck(&self, tenants: BTreeSet<String>) -> Result<(), Problem> {
+    async fn recheck(&self, tenants: BTreeSet<String>) -> Answer<()> {
         if tenants.is_empty() {
             return Ok(());
         }
@@ -166,12 +172,7 @@ impl Enforcer {
     }
 
     /// Disconnects clients without their wills.
-    pub(super) async fn disconnect(
-        &self,
-        selection: Arc<dyn Selection>,
-        reason: Reason,
-        detail: &str,
-    ) -> Result<(), Problem> {
+    pub(crate) async fn disconnect(&self, selection: Arc<dyn Selection>, reason: Reason, detail: &str) -> Answer<()> {
         let how = Disconnection { reason, detail: detail.into(), server_reference: None, publishes_will: false };
         let scan = Scan { selection, from: 0, limit: DISCONNECTED_PER_TURN, lists_subscriptions: false };
         self.local.shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await
@@ -181,8 +182,10 @@ impl Enforcer {
     async fn enforce_bans(&self) {
         let (shards, index) = (&self.local.shards, self.directory.bans().map(Arc::new));
         self.revocations.set_bans(index.clone());
-        let tell = |&shard: &usize| shards.tell(shard, AdminCommand::Bans(index.clone().map(|index| index as _)));
-        let mut is_done = shards.all().filter(tell).count() == shards.all().len();
+        let mut is_done = true;
+        for shard in shards.all() {
+            is_done &= shards.tell(shard, AdminCommand::Bans(index.clone().map(|index| index as _)));
+        }
         if let Some(selection) = index {
             is_done &= self.disconnect(selection, Reason::BANNED, "banned").await.is_ok();
         }
@@ -203,7 +206,9 @@ impl Enforcer {
             if has_jumped {
                 self.directory.review_bans(clock::now());
             }
-            if has_jumped | self.directory.end_bans(clock::now()) | self.owes_bans.swap(false, Ordering::Relaxed) {
+            let have_ended = self.directory.end_bans(clock::now());
+            let are_owed = self.owes_bans.swap(false, Ordering::Relaxed);
+            if has_jumped || have_ended || are_owed {
                 self.enforce_bans().await;
             }
             tokio::time::sleep(INTERVAL).await;

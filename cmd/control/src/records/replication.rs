@@ -4,13 +4,15 @@
 //! before it is answered. A node that has missed one finds out by comparing a digest with another node: at its start,
 //! after it was frozen, and every few seconds.
 
-use super::calls::{Call, Member};
-use super::files::refill::check_source;
-use super::tasks::{join_all, spawn};
-use super::{Control, clock, lock, pauses, queues};
+use super::{RecordStore, check_source, pauses};
+use crate::Answer;
+use crate::calls::{Call, Member, Peers};
 use crate::cells::Phase;
+use crate::local::tasks::{join_all, spawn};
 use bifro_access::directory::Record;
+use bifro_access::lock;
 use bifro_api_types::{Problem, Timestamp, Unanswered};
+use bifro_events::clock;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -39,22 +41,22 @@ impl Freshness {
     }
 }
 
-fn is_behind(control: &Control) -> bool {
-    let pauses = pauses::count(control);
-    lock(&control.freshness.caught_up_on).is_some_and(|known| known < pauses)
+fn is_behind(store: &RecordStore) -> bool {
+    let pauses = pauses::count(store);
+    lock(&store.freshness.caught_up_on).is_some_and(|known| known < pauses)
 }
 
 /// Lets the node catch up before it checks a key. Otherwise a revoked key could be used to make a new key.
-pub async fn until_current(control: &Arc<Control>) {
-    while is_behind(control) {
+pub async fn until_current(store: &Arc<RecordStore>) {
+    while is_behind(store) {
         tokio::time::sleep(CATCH_UP_POLL).await;
     }
-    if !control.freshness.has_compared() && lock(&control.freshness.caught_up_on).is_some() {
-        catch_up_briefly(control).await;
+    if !store.freshness.has_compared() && lock(&store.freshness.caught_up_on).is_some() {
+        catch_up_briefly(store).await;
     }
 }
 
-calls! { Merge = "merge_records", Fetch = "fetch_records" }
+calls! { RecordStore: Merge = "merge_records", Fetch = "fetch_records" }
 
 /// Gives a node records. It answers when they are in force and saved.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -67,19 +69,17 @@ impl Call for Merge {
     const IS_SERVED_EARLY: bool = true;
     type Answer = ();
 
-    async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
-        pauses::count(control);
-        let new = control.directory.merge(self.records, clock::now());
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<()> {
+        pauses::count(store);
+        let new = store.directory.merge(self.records, clock::now());
         if new.is_empty() {
             return Ok(());
         }
-        control.metrics().records.set(control.directory.len() as u64);
+        store.local.metrics.records.set(store.directory.len() as u64);
         // First in force, so that a stalled disk cannot delay a ban.
-        control.enforcer.apply(&new).await;
-        if new.iter().any(|record| record.key.starts_with(queues::catalog::RECORDS)) {
-            control.queues.wake.notify_one();
-        }
-        control.directory.save(new).await.map_err(|error| {
+        store.enforcer.apply(&new).await;
+        store.followers().iter().for_each(|follower| follower.note_records(&new));
+        store.directory.save(new).await.map_err(|error| {
             tracing::error!(%error, "keys, bans and settings of tenants cannot be saved in node.data_dir");
             let detail =
                 format!("this is in force, but the node could not save it ({error}) and forgets it at a restart");
@@ -100,39 +100,35 @@ impl Call for Fetch {
     /// The records, and the key at which they go on.
     type Answer = (Vec<Record>, Option<String>);
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        check_source(&*control.directory)?;
-        Ok(if control.directory.digest() == self.digest {
-            (Vec::new(), None)
-        } else {
-            control.directory.page(&self.from)
-        })
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<Self::Answer> {
+        check_source(&*store.directory)?;
+        Ok(if store.directory.digest() == self.digest { (Vec::new(), None) } else { store.directory.page(&self.from) })
     }
 }
 
 /// Writes records on all live nodes. The others, which it returns, get them later.
-pub async fn write(control: &Arc<Control>, mut records: Vec<Record>) -> Result<Vec<Unanswered>, Problem> {
-    stamp(control, &mut records, clock::now())?;
-    send(control, records).await
+pub async fn write(store: &RecordStore, mut records: Vec<Record>) -> Answer<Vec<Unanswered>> {
+    stamp(store, &mut records, clock::now())?;
+    send(&store.peers, records).await
 }
 
 /// The first half of [`write()`]: gives records their versions.
-pub(super) fn stamp(control: &Control, records: &mut [Record], date: Timestamp) -> Result<(), Problem> {
-    control.directory.stamp(records, control.local.node(), date).map_err(|full| {
-        control.metrics().records_refused.add(1);
+pub(crate) fn stamp(store: &RecordStore, records: &mut [Record], date: Timestamp) -> Answer<()> {
+    store.directory.stamp(records, store.local.node(), date).map_err(|full| {
+        store.local.metrics.records_refused.add(1);
         Problem::conflict(full.to_string())
     })
 }
 
 /// The second half of [`write()`].
-pub(super) async fn send(control: &Arc<Control>, records: Vec<Record>) -> Result<Vec<Unanswered>, Problem> {
+pub(crate) async fn send(peers: &Peers, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
     // A node that has left its cluster would save the records only on its own disk.
-    if control.state().readiness.phase() == Phase::Draining {
+    if peers.local.state.readiness.phase() == Phase::Draining {
         return Err(Problem::unavailable("the node is stopping: use another node"));
     }
-    let me = control.local.node();
+    let me = peers.local.node();
     let merge = |_| Some(Merge { records: records.clone() });
-    let (saved, unanswered) = control.call_among(control.peers.members_in_any_state(), merge).await.split();
+    let (saved, unanswered) = peers.call_among(peers.members_in_any_state(), merge).await.split();
     match unanswered.iter().find(|of| of.node == Some(me.to_string())) {
         Some(own) if saved.count() == 0 => Err(Problem::storage(&own.reason)),
         _ => Ok(unanswered),
@@ -140,60 +136,60 @@ pub(super) async fn send(control: &Arc<Control>, records: Vec<Record>) -> Result
 }
 
 /// Fetches what the other nodes have, however long that takes. Then it starts the regular comparisons.
-pub(super) async fn start(control: &Arc<Control>) {
-    spawn(pauses::watch(control.clone()));
-    compare_with_all(control.clone()).await;
-    spawn(compare_in_turn(control.clone()));
-    spawn(catch_up_after_freezes(control.clone()));
+pub(crate) async fn start(store: &Arc<RecordStore>) {
+    spawn(pauses::watch(store.clone()));
+    compare_with_all(store.clone()).await;
+    spawn(compare_in_turn(store.clone()));
+    spawn(catch_up_after_freezes(store.clone()));
 }
 
-async fn compare_in_turn(control: Arc<Control>) {
+async fn compare_in_turn(store: Arc<RecordStore>) {
     for round in 0..usize::MAX {
-        control.directory.forget(clock::now());
-        control.metrics().records.set(control.directory.len() as u64);
+        store.directory.forget(clock::now());
+        store.local.metrics.records.set(store.directory.len() as u64);
         tokio::time::sleep(COMPARE_INTERVAL).await;
-        let others = control.peers.others();
+        let others = store.peers.others();
         if let Some(other) = round.checked_rem(others.len()) {
             // A later round tries again.
-            _ = compare(&control, &others[other]).await;
+            _ = compare(&store, &others[other]).await;
         }
     }
 }
 
-async fn catch_up_after_freezes(control: Arc<Control>) {
+async fn catch_up_after_freezes(store: Arc<RecordStore>) {
     loop {
-        let pauses = pauses::count(&control);
-        if is_behind(&control) {
-            catch_up_briefly(&control).await;
+        let pauses = pauses::count(&store);
+        if is_behind(&store) {
+            catch_up_briefly(&store).await;
         }
-        *lock(&control.freshness.caught_up_on) = Some(pauses);
+        *lock(&store.freshness.caught_up_on) = Some(pauses);
         tokio::time::sleep(pauses::CHECK_INTERVAL).await;
     }
 }
 
-async fn catch_up_briefly(control: &Arc<Control>) {
+async fn catch_up_briefly(store: &Arc<RecordStore>) {
     // On its own task, because a merge must not be cancelled halfway.
-    let _ = tokio::time::timeout(CATCH_UP_WAIT, spawn(compare_with_all(control.clone()))).await;
+    let _ = tokio::time::timeout(CATCH_UP_WAIT, spawn(compare_with_all(store.clone()))).await;
 }
 
-async fn compare_with_all(control: Arc<Control>) {
-    join_all(control.peers.others().iter().map(|member| compare(&control, member))).await;
-    control.freshness.has_compared.fetch_or(control.peers.is_alone(), Relaxed);
+async fn compare_with_all(store: Arc<RecordStore>) {
+    join_all(store.peers.others().iter().map(|member| compare(&store, member))).await;
+    store.freshness.has_compared.fetch_or(store.peers.is_alone(), Relaxed);
 }
 
-pub(super) async fn compare(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
-    fetch(control, member).await?;
-    control.freshness.has_compared.store(true, Relaxed);
+pub(crate) async fn compare(store: &Arc<RecordStore>, member: &Member) -> Answer<()> {
+    fetch(store, member).await?;
+    store.freshness.has_compared.store(true, Relaxed);
     Ok(())
 }
 
 /// Fetches what another node has.
-pub(super) async fn fetch(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
+pub(crate) async fn fetch(store: &Arc<RecordStore>, member: &Member) -> Answer<()> {
     let mut from = Some(String::new());
     while let Some(key) = from {
-        let (records, next) = control.call(member, Fetch { digest: control.directory.digest(), from: key }).await?;
+        let (records, next) = store.peers.call(member, Fetch { digest: store.directory.digest(), from: key }).await?;
         // A failure to save is logged, and the next write saves all.
-        let _ = Merge { records }.run(control).await;
+        let _ = Merge { records }.run(store).await;
         from = next;
     }
     Ok(())

@@ -1,10 +1,10 @@
 //! Bans of client ids, users and networks.
 
-use super::Answer;
-use super::clients::check_text;
-use super::delayed_publishers::cancel_of_banned;
-use crate::api_keys::Permissions;
-use crate::{Control, replication};
+use crate::Answer;
+use crate::clients::connections::check_text;
+use crate::keys::Permissions;
+use crate::messages::delayed::publishers::cancel_of_banned;
+use crate::records::{RecordStore, replication};
 use bifro_access::directory::bans::{RECORDS, in_force, network};
 use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
 use bifro_api_types::bans::{Ban, BanKind, BanQuery, BansQuery, NewBan};
@@ -24,7 +24,7 @@ fn named(
     tenant: Option<String>,
     kind: BanKind,
     value: String,
-) -> Result<(String, Option<String>, String), Problem> {
+) -> Answer<(String, Option<String>, String)> {
     let tenant = who.checked_scope(tenant)?;
     let (name, value) = match (kind, network(&value)) {
         _ if value.is_empty() || value.len() > VALUE_BYTES_MAX => {
@@ -44,22 +44,22 @@ fn named(
 }
 
 pub async fn list_bans(
-    control: Arc<Control>,
+    store: Arc<RecordStore>,
     who: Principal,
     Paged(query, paging): Paged<BansQuery>,
 ) -> Answer<Page<Ban>> {
     let tenant = who.checked_scope(query.tenant)?;
     let prefix = tenant.map_or_else(|| RECORDS.to_owned(), |tenant| format!("{RECORDS}{tenant}/"));
     let (from, now): (String, _) =
-        (control.cursors.read("bans", paging.cursor.as_deref())?.unwrap_or_default(), clock::now());
-    control.directory.read(&prefix, &from, |records| {
+        (store.local.cursors.read("bans", paging.cursor.as_deref())?.unwrap_or_default(), clock::now());
+    store.directory.read(&prefix, &from, |records| {
         let mut bans = records.filter_map(|record| Some((&record.key, in_force(record, now)?)));
         let items = bans.by_ref().take(paging.limit()).map(|(_, ban)| ban).collect();
-        Ok(control.cursors.page("bans", items, bans.next().map(|(key, _)| key)))
+        Ok(store.local.cursors.page("bans", items, bans.next().map(|(key, _)| key)))
     })
 }
 
-fn check_unlocked(directory: &Directory, who: &Principal, key: &str) -> Result<(), Problem> {
+fn check_unlocked(directory: &Directory, who: &Principal, key: &str) -> Answer<()> {
     let holds = |ban: Ban| ban.locked && ban.until.is_none_or(|until| until > clock::now());
     if who.tenant.is_some() && directory.get(key).is_some_and(holds) {
         return Err(Problem::forbidden(
@@ -69,7 +69,7 @@ fn check_unlocked(directory: &Directory, who: &Principal, key: &str) -> Result<(
     Ok(())
 }
 
-pub async fn add_ban(control: Arc<Control>, who: Principal, new: NewBan) -> Answer<Changed> {
+pub async fn add_ban(store: Arc<RecordStore>, who: Principal, new: NewBan) -> Answer<Changed> {
     let ((key, tenant, value), now) = (named(&who, new.tenant, new.kind, new.value)?, clock::now());
     check_text("reason", new.reason.as_deref())?;
     let until = match (new.until, new.duration_s) {
@@ -80,22 +80,22 @@ pub async fn add_ban(control: Arc<Control>, who: Principal, new: NewBan) -> Answ
         (_, Some(0)) => return Err(Problem::invalid("duration_s", "at least 1; leave it out for a ban without end")),
         (until, seconds) => until.or(seconds.map(|seconds| now.after(Duration::from_secs(seconds)))),
     };
-    check_unlocked(&control.directory, &who, &key)?;
+    check_unlocked(&store.directory, &who, &key)?;
     let (kind, reason, locked) = (new.kind, new.reason, who.tenant.is_none());
     let ban = Ban { tenant: tenant.clone(), kind, value, until, reason, created_at: now, created_by: who.name, locked };
     // It is remembered like a deletion, because it may have replaced a longer ban.
     let record = Record::new(key, &ban, until.map(|until| until.after(REMEMBERED_FOR))).by(who.tenant);
-    let unanswered = replication::write(&control, vec![record.clone()]).await?;
-    let notice = cancel_of_banned(&control, tenant.as_deref(), record).await;
+    let unanswered = replication::write(&store, vec![record.clone()]).await?;
+    let notice = cancel_of_banned(&store.peers, tenant.as_deref(), record).await;
     Ok(Changed { notice, ..Changed::of(1, unanswered) })
 }
 
-pub async fn remove_ban(control: Arc<Control>, who: Principal, query: BanQuery) -> Answer<Changed> {
+pub async fn remove_ban(store: Arc<RecordStore>, who: Principal, query: BanQuery) -> Answer<Changed> {
     let (key, tenant, value) = named(&who, query.tenant, query.kind, query.value)?;
-    if control.directory.get::<Ban>(&key).is_none() {
+    if store.directory.get::<Ban>(&key).is_none() {
         let scope = tenant.map_or_else(|| "all tenants".to_owned(), |tenant| format!("the tenant {tenant:?}"));
         return Err(Problem::not_found(format!("there is no such ban of {value:?} for {scope}")));
     }
-    check_unlocked(&control.directory, &who, &key)?;
-    Ok(Changed::of(1, replication::write(&control, vec![Record::deletion(key, clock::now()).by(who.tenant)]).await?))
+    check_unlocked(&store.directory, &who, &key)?;
+    Ok(Changed::of(1, replication::write(&store, vec![Record::deletion(key, clock::now()).by(who.tenant)]).await?))
 }

@@ -4,14 +4,15 @@
 //! An absent client loses its places in groups, unless it has only gained rights. A will is dropped only if the client
 //! could not set it again. The same holds for a delayed message, except that it outlasts a new password.
 
-use super::Answer;
-use super::delayed_publishers::selection_of;
-use super::delayed_walk::walk_here;
-use crate::Control;
-use crate::calls::Call;
-use crate::logouts::{self, Login};
-use crate::shards::DISCONNECTED_PER_TURN;
-use crate::tasks::spawn;
+use super::logouts::{self, Login};
+use crate::Answer;
+use crate::calls::{Call, Peers};
+use crate::local::Local;
+use crate::local::shards::DISCONNECTED_PER_TURN;
+use crate::local::tasks::spawn;
+use crate::messages::delayed::publishers::selection_of;
+use crate::messages::delayed::walk::walk_here;
+use crate::records::RecordStore;
 use bifro_access::auth::{AuthPlane, Drift, notes};
 use bifro_access::revocations::session_name;
 use bifro_api_types::keys::Principal;
@@ -34,10 +35,10 @@ use tokio::time::{sleep, timeout};
 const QUERIES_AT_ONCE: usize = 4;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
-calls!(Refresh = "refresh_users");
+calls! { Reviews: Refresh = "refresh_users" }
 
-pub async fn refresh_users(control: Arc<Control>, _: Principal, refresh: Refresh) -> Answer<Changed> {
-    let (nodes, unanswered) = control.call_all(refresh).await.split();
+pub async fn refresh_users(peers: Arc<Peers>, _: Principal, refresh: Refresh) -> Answer<Changed> {
+    let (nodes, unanswered) = peers.call_all(refresh).await.split();
     match nodes.filter(|has_database| *has_database).count() {
         0 if unanswered.is_empty() => Err(Problem::conflict("no node has [auth.database]")),
         count => Ok(Changed::of(count, unanswered)),
@@ -49,29 +50,39 @@ impl Call for Refresh {
     /// Whether the node has a database.
     type Answer = bool;
 
-    async fn run(self, control: &Arc<Control>) -> Answer<bool> {
-        let Some(auth) = control.local.auth().filter(|auth| auth.clear_database_cache()) else { return Ok(false) };
+    async fn run(self, reviews: &Arc<Reviews>) -> Answer<bool> {
+        let Some(auth) = reviews.local.auth().filter(|auth| auth.clear_database_cache()) else { return Ok(false) };
         let mut number = 0;
-        control.reviews.send_modify(|reviews| {
-            if reviews.done == reviews.asked {
-                spawn(review_until_done(control.clone(), auth.clone()));
+        reviews.progress.send_modify(|progress| {
+            if progress.done == progress.asked {
+                spawn(review_until_done(reviews.clone(), auth.clone()));
             }
-            reviews.waiting.insert(Self { user: self.user.as_deref().and_then(spelling), ..self });
-            reviews.asked += 1;
-            number = reviews.asked;
+            progress.waiting.insert(Self { user: self.user.as_deref().and_then(spelling), ..self });
+            progress.asked += 1;
+            number = progress.asked;
         });
-        let mut progress = control.reviews.subscribe();
+        let mut progress = reviews.progress.subscribe();
         let late = "it continues to compare its clients with the database, and logs when it is done";
-        let done = timeout(WORK_TIMEOUT, progress.wait_for(|reviews| reviews.done >= number)).await;
+        let done = timeout(WORK_TIMEOUT, progress.wait_for(|progress| progress.done >= number)).await;
         done.map(|_| true).map_err(|_| Problem::unavailable(late))
     }
 }
 
 /// The requests for a refresh. One task on the API's thread runs while some are not done.
-pub(crate) type Reviews = watch::Sender<Progress>;
+pub(crate) struct Reviews {
+    local: Arc<Local>,
+    store: Arc<RecordStore>,
+    progress: watch::Sender<Progress>,
+}
+
+impl Reviews {
+    pub(crate) fn new(store: &Arc<RecordStore>) -> Self {
+        Self { local: store.local.clone(), store: store.clone(), progress: watch::Sender::default() }
+    }
+}
 
 #[derive(Default)]
-pub(crate) struct Progress {
+struct Progress {
     asked: u64,
     done: u64,
     /// The requests that the task has not taken yet.
@@ -135,25 +146,25 @@ impl Selection for Listed {
 }
 
 /// `None` if the client has no will.
-fn keeps_will(control: &Control, login: &Login, drift: &Drift) -> Option<bool> {
-    login.will_topic.as_ref().map(|topic| drift.spares(&*control.state().events.acl(), &login.client, topic))
+fn keeps_will(local: &Local, login: &Login, drift: &Drift) -> Option<bool> {
+    login.will_topic.as_ref().map(|topic| drift.spares(&*local.state.events.acl(), &login.client, topic))
 }
 
-async fn review_until_done(control: Arc<Control>, auth: AuthPlane) {
+async fn review_until_done(reviews: Arc<Reviews>, auth: AuthPlane) {
     let (mut due, mut undecided, mut asked) = (Due::default(), Undecided::new(), 0);
     loop {
-        control.reviews.send_modify(|reviews| {
-            due.requests.extend(reviews.waiting.drain());
-            asked = reviews.asked;
+        reviews.progress.send_modify(|progress| {
+            due.requests.extend(progress.waiting.drain());
+            asked = progress.asked;
         });
-        if review(&control, &auth, due.clone(), &mut undecided).await.is_err() {
+        if review(&reviews.store, &auth, due.clone(), &mut undecided).await.is_err() {
             sleep(PAUSE_AFTER_FAILURE).await;
             continue;
         }
         due = Due { receipts: undecided.keys().map(|(receipt, _)| receipt.clone()).collect(), ..Due::default() };
         if due.receipts.is_empty() {
-            control.reviews.send_modify(|reviews| reviews.done = asked);
-            if control.reviews.borrow().asked == asked {
+            reviews.progress.send_modify(|progress| progress.done = asked);
+            if reviews.progress.borrow().asked == asked {
                 return tracing::info!("refresh done: the clients have been compared with the database");
             }
         }
@@ -161,38 +172,38 @@ async fn review_until_done(control: Arc<Control>, auth: AuthPlane) {
 }
 
 /// Disconnects the outdated clients, and ends the revoked logins that have left a will or a place in a group behind.
-async fn review(control: &Arc<Control>, auth: &AuthPlane, due: Due, undecided: &mut Undecided) -> Answer<()> {
+async fn review(store: &Arc<RecordStore>, auth: &AuthPlane, due: Due, undecided: &mut Undecided) -> Answer<()> {
     let scan = Scan { selection: Arc::new(due.clone()), from: 0, limit: SLICE_WORK, lists_subscriptions: false };
     let mut connected = Vec::new();
     let note = |_, it: ClientReport| connected.push(Login { client: it.client, will_topic: it.status.will_topic });
     // Unlike a report, this action includes the clients that wait for CONNACK.
-    control.local.shards.for_each_client(scan, ClientAction::Recheck, note).await?;
-    let drifts = compare(control, auth, connected.iter()).await?;
-    disconnect(control, &connected, &drifts).await?;
+    store.local.shards.for_each_client(scan, ClientAction::Recheck, note).await?;
+    let drifts = compare(&store.local, auth, connected.iter()).await?;
+    disconnect(store, &connected, &drifts).await?;
     connected.retain(|login| !drifts.contains_key(receipt(&login.client)));
 
-    undecided.extend(logouts::waiting(control, due.clone()).await?.into_iter().map(keyed));
-    let drifts = compare(control, auth, undecided.values()).await?;
+    undecided.extend(logouts::waiting(&store.peers, due.clone()).await?.into_iter().map(keyed));
+    let drifts = compare(&store.local, auth, undecided.values()).await?;
     let revoked = Vec::from_iter(undecided.iter().filter_map(|((receipt, _), login)| {
         let drift = drifts.get(receipt).filter(|drift| !matches!(drift, Drift::Same | Drift::Widened))?;
-        Some((login.client.clone(), drift.ends_login() || keeps_will(control, login, drift) == Some(false)))
+        Some((login.client.clone(), drift.ends_login() || keeps_will(&store.local, login, drift) == Some(false)))
     }));
-    logouts::write(control, &revoked).await?;
+    logouts::write(store, &revoked).await?;
     undecided.retain(|(receipt, _), _| !drifts.contains_key(receipt));
     undecided.extend(connected.into_iter().map(keyed));
-    cancel_delayed(control, auth, due).await
+    cancel_delayed(&store.local, auth, due).await
 }
 
 /// Cancels the delayed messages in this node's ranges whose publishers have lost their right.
-async fn cancel_delayed(control: &Control, auth: &AuthPlane, due: Due) -> Answer<()> {
+async fn cancel_delayed(local: &Local, auth: &AuthPlane, due: Due) -> Answer<()> {
     let mut publishers = HashMap::new();
     let selection = selection_of(move |waiting| due.has_client(&waiting.delayed.client));
     let note = |waiting: WaitingMessage| {
         let client = waiting.delayed.client;
         publishers.insert(receipt(&client).to_owned(), Login { client, will_topic: None });
     };
-    walk_here(&control.local, selection, false, note).await?;
-    let mut drifts = compare(control, auth, publishers.values()).await?;
+    walk_here(local, selection, false, note).await?;
+    let mut drifts = compare(local, auth, publishers.values()).await?;
     if drifts.len() < publishers.len() {
         return Err(Problem::unavailable("the database has not answered"));
     }
@@ -200,39 +211,40 @@ async fn cancel_delayed(control: &Control, auth: &AuthPlane, due: Due) -> Answer
     if drifts.is_empty() {
         return Ok(());
     }
-    let (acl, mut count) = (control.state().events.acl(), 0);
+    let (acl, mut count) = (local.state.events.acl(), 0);
     let has_lost_right = selection_of(move |waiting| {
         let DelayedMessage { client, message, .. } = &waiting.delayed;
         drifts.get(receipt(client)).is_some_and(|drift| !drift.spares(&*acl, client, message.topic()))
     });
-    walk_here(&control.local, has_lost_right, true, |_| count += 1).await?;
+    walk_here(local, has_lost_right, true, |_| count += 1).await?;
     tracing::info!(count, "a refresh has cancelled the delayed messages of users that have lost their right");
     Ok(())
 }
 
 /// Disconnects the clients whose login has changed: first those that keep their will, and then all others.
-async fn disconnect(control: &Control, connected: &[Login], drifts: &HashMap<String, Drift>) -> Answer<()> {
+async fn disconnect(store: &RecordStore, connected: &[Login], drifts: &HashMap<String, Drift>) -> Answer<()> {
     let (reason, why) = (Reason::NOT_AUTHORIZED, "the user or its rules have changed in the database");
     let changed = |receipt: &str| drifts.get(receipt).filter(|drift| **drift != Drift::Same);
-    let keeps =
-        |login: &&Login| changed(receipt(&login.client)).and_then(|it| keeps_will(control, login, it)) == Some(true);
+    let keeps = |login: &&Login| {
+        changed(receipt(&login.client)).and_then(|it| keeps_will(&store.local, login, it)) == Some(true)
+    };
     let selection = Arc::new(Listed(connected.iter().filter(keeps).map(|login| key(&login.client)).collect()));
     let scan = Scan { selection, from: 0, limit: DISCONNECTED_PER_TURN, lists_subscriptions: false };
     let how = Disconnection { reason, detail: why.into(), server_reference: None, publishes_will: true };
-    control.local.shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await?;
+    store.local.shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await?;
     let receipts = drifts.keys().filter(|receipt| changed(receipt).is_some()).cloned().collect();
-    control.enforcer.disconnect(Arc::new(Due { receipts, ..Due::default() }), reason, why).await
+    store.enforcer.disconnect(Arc::new(Due { receipts, ..Due::default() }), reason, why).await
 }
 
 /// Has an entry for each receipt for which the database has answered.
 async fn compare(
-    control: &Control,
+    local: &Local,
     auth: &AuthPlane,
     logins: impl Iterator<Item = &Login>,
 ) -> Answer<HashMap<String, Drift>> {
     let clients = logins.map(|Login { client, .. }| (receipt(client).to_owned(), client.clone())).collect();
     // A connection to the database stays on the threads on which it was opened.
-    let comparison = control.local.webhook_runtime().spawn(ask_database(auth.clone(), clients));
+    let comparison = local.webhook_runtime().spawn(ask_database(auth.clone(), clients));
     comparison.await.map_err(|error| Problem::unavailable(error.to_string()))
 }
 

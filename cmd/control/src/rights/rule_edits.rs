@@ -1,13 +1,13 @@
 //! Adds rules to a list, or removes some, on the [writer](at_writer) of the tenant. So no edit undoes another.
 
-use super::Answer;
-use super::delayed_publishers::after_new_rules;
 use super::rules::{is_unknown, key_of, no_such_tenant};
-use crate::Control;
-use crate::accounts::{Writing, at_writer};
-use crate::api_keys::Permissions;
+use crate::Answer;
 use crate::calls::Call;
 use crate::cells::Phase;
+use crate::keys::Permissions;
+use crate::messages::delayed::publishers::after_new_rules;
+use crate::records::RecordStore;
+use crate::records::accounts::{Writing, at_writer};
 use bifro_access::accounts::check_rules;
 use bifro_access::acl::is_literal_mark;
 use bifro_api_types::Problem;
@@ -23,26 +23,26 @@ use std::time::Duration;
 /// So many added rules are compared with the whole list. That takes time on the admin thread.
 const COMPARED_MAX: usize = 100;
 
-calls! { EditRules = "edit_rules" }
+calls! { RecordStore: EditRules = "edit_rules" }
 
-pub async fn add_rules(control: Arc<Control>, who: Principal, rules: NewRules) -> Answer<RulesChanged> {
-    edit(&control, who, rules, Edit::Add).await
+pub async fn add_rules(store: Arc<RecordStore>, who: Principal, rules: NewRules) -> Answer<RulesChanged> {
+    edit(&store, who, rules, Edit::Add).await
 }
 
-pub async fn remove_rules(control: Arc<Control>, who: Principal, rules: NewRules) -> Answer<RulesChanged> {
-    edit(&control, who, rules, Edit::Remove).await
+pub async fn remove_rules(store: Arc<RecordStore>, who: Principal, rules: NewRules) -> Answer<RulesChanged> {
+    edit(&store, who, rules, Edit::Remove).await
 }
 
-async fn edit(control: &Arc<Control>, who: Principal, rules: NewRules, edit: Edit) -> Answer<RulesChanged> {
+async fn edit(store: &RecordStore, who: Principal, rules: NewRules, edit: Edit) -> Answer<RulesChanged> {
     let tenant = who.tenant(rules.tenant.clone())?;
     if rules.rules.is_empty() {
         return Err(Problem::invalid("rules", "give at least one rule"));
     }
-    if matches!(edit, Edit::Add) && is_unknown(control, &who, &tenant).await {
+    if matches!(edit, Edit::Add) && is_unknown(store, &who, &tenant).await {
         return Err(no_such_tenant(&tenant));
     }
-    let mut changed = at_writer(control, &tenant, EditRules { who, tenant: tenant.clone(), rules, edit }).await?;
-    changed.warnings.extend(after_new_rules(control, &tenant).await);
+    let mut changed = at_writer(&store.peers, &tenant, EditRules { who, tenant: tenant.clone(), rules, edit }).await?;
+    changed.warnings.extend(after_new_rules(&store.peers, &tenant).await);
     Ok(changed)
 }
 
@@ -65,20 +65,20 @@ impl Call for EditRules {
     const IS_SERVED_EARLY: bool = true;
     type Answer = Option<RulesChanged>;
 
-    async fn run(self, control: &Arc<Control>) -> Answer<Self::Answer> {
-        if control.state().readiness.phase() != Phase::Ready {
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<Self::Answer> {
+        if store.local.state.readiness.phase() != Phase::Ready {
             return Ok(None);
         }
         let Self { who, tenant, rules: given, edit } = self;
         let key = key_of(&who, &tenant, given.scope, given.name.as_deref())?;
-        let writing = Writing::begin(control, &tenant).await?;
+        let writing = Writing::begin(store, &tenant).await?;
         let list: Option<Vec<String>> = writing.snapshot.entry(&key.text()).and_then(|entry| entry.value());
         let list = match edit {
             Edit::Add => {
                 check_rules(&given)?.check_meaning(&tenant)?;
                 let is_closed = list.is_some()
                     || writing.snapshot.summary(&tenant).shared_lists > 0
-                    || control.state().events.acl().has_file();
+                    || store.local.state.events.acl().has_file();
                 if !is_closed && given.scope != RuleScope::Platform {
                     check_first(&given.rules)?;
                 }
@@ -108,7 +108,7 @@ fn is_rule(line: &str) -> bool {
 }
 
 /// The first list denies all that it does not allow. Somebody who adds one `deny` does not mean that.
-fn check_first(new: &[String]) -> Result<(), Problem> {
+fn check_first(new: &[String]) -> Answer<()> {
     let is_meant = |line: &String| is_rule(line) && (!is_deny(line) || words(line) == ["deny", "all", "#"]);
     if new.iter().any(is_meant) {
         return Ok(());
@@ -119,7 +119,7 @@ fn check_first(new: &[String]) -> Result<(), Problem> {
 }
 
 /// Checks the list `whole`, to which the rules of `given` were added.
-fn check_whole(given: &NewRules, whole: Vec<String>) -> Result<(), Problem> {
+fn check_whole(given: &NewRules, whole: Vec<String>) -> Answer<()> {
     let whole = check_rules(&NewRules { rules: whole, ..given.clone() })?;
     for allow in given.rules.iter().filter(|line| !is_deny(line)).take(COMPARED_MAX) {
         if let Some(deny) = whole.deny_covering(allow) {
@@ -159,7 +159,7 @@ fn added(list: Vec<String>, new: &[String]) -> Vec<String> {
 }
 
 /// `None` deletes the list. A client without any list may do everything, so removing an `allow` must never do that.
-fn removed(list: Vec<String>, old: &[String]) -> Result<Option<Vec<String>>, Problem> {
+fn removed(list: Vec<String>, old: &[String]) -> Answer<Option<Vec<String>>> {
     let present: HashSet<_> = list.iter().map(|line| words(line)).collect();
     if let Some(missing) = old.iter().find(|line| !present.contains(&words(line))) {
         let detail = format!("the list has no rule {missing:?}, so nothing was removed: `bifroctl rules` shows it");

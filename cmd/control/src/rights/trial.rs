@@ -1,10 +1,10 @@
 //! Tries a login for an operator. The answer tells whether any tenant's password is right, so it needs an admin of the
 //! whole cluster.
 
-use super::Answer;
-use super::entries::transport_named;
 use super::rules::barrier;
-use crate::Control;
+use crate::Answer;
+use crate::calls::entries::transport_named;
+use crate::records::RecordStore;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_access::auth::notes;
@@ -63,9 +63,9 @@ fn shown((Rule { effect, action, pattern }, terms): (&Rule, Terms<'_>)) -> Strin
     format!("{} {action} {terms}{pattern}", if *effect == Effect::Allow { "allow" } else { "deny" })
 }
 
-pub async fn try_login(control: Arc<Control>, _: Principal, login: TrialLogin) -> Answer<LoginVerdict> {
-    let auth = control.local.auth().ok_or_else(|| Problem::unavailable("the node is starting: try again"))?;
-    let (request, clock) = (request_of(control.local.listeners(), login)?, &control.local.clock);
+pub async fn try_login(store: Arc<RecordStore>, _: Principal, login: TrialLogin) -> Answer<LoginVerdict> {
+    let auth = store.local.auth().ok_or_else(|| Problem::unavailable("the node is starting: try again"))?;
+    let (request, clock) = (request_of(store.local.listeners(), login)?, &store.local.clock);
     let (grant, steps) = match auth.try_login(request.clone(), clock.now(), clock.calendar()).await {
         (AuthOutcome::Granted(grant), steps) => (grant, steps),
         (AuthOutcome::Refused(_, why), steps) => {
@@ -86,7 +86,7 @@ pub async fn try_login(control: Arc<Control>, _: Principal, login: TrialLogin) -
     };
     Ok(LoginVerdict {
         steps,
-        refusal: barrier(&control, &client),
+        refusal: barrier(&store, &client),
         tenant: Some(client.tenant.to_string()),
         user: Some(client.user.to_string()),
         permissions: notes::permissions(&client.rules).map(shown).collect(),

@@ -1,10 +1,11 @@
 //! Makes changes of users, on the [writer](at_writer) of their tenant. Their passwords are hashed already.
 
-use super::Answer;
-use crate::Control;
-use crate::accounts::{Writing, at_writer};
-use crate::calls::Call;
+use crate::Answer;
+use crate::calls::{Call, Peers};
 use crate::cells::Phase;
+use crate::local::Local;
+use crate::records::RecordStore;
+use crate::records::accounts::{Writing, at_writer};
 use bifro_access::accounts::{AccountEntry, Key};
 use bifro_access::auth::users::{DisabledBy, StoredUser, generate_secret};
 use bifro_api_types::Problem;
@@ -20,10 +21,10 @@ use std::time::Duration;
 /// Earlier passwords of one user that still work. A wrong password is checked against each.
 const OLD_PASSWORDS_MAX: usize = 4;
 
-calls! { WriteUsers = "write_users" }
+calls! { RecordStore: WriteUsers = "write_users" }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Change {
+pub(crate) enum Change {
     One { row: UserRow, keep_old: Duration, is_new: bool },
     Many { rows: Vec<UserRow>, generate_secrets: bool, dry_run: bool },
     Delete(String),
@@ -36,13 +37,8 @@ struct WriteUsers {
     change: Change,
 }
 
-pub(super) async fn write(
-    control: &Arc<Control>,
-    who: &Principal,
-    tenant: &str,
-    change: Change,
-) -> Answer<UsersImported> {
-    at_writer(control, tenant, WriteUsers { who: who.clone(), tenant: tenant.to_owned(), change }).await
+pub(crate) async fn write(peers: &Peers, who: &Principal, tenant: &str, change: Change) -> Answer<UsersImported> {
+    at_writer(peers, tenant, WriteUsers { who: who.clone(), tenant: tenant.to_owned(), change }).await
 }
 
 impl Call for WriteUsers {
@@ -50,15 +46,17 @@ impl Call for WriteUsers {
     const IS_SERVED_EARLY: bool = true;
     type Answer = Option<UsersImported>;
 
-    async fn run(self, control: &Arc<Control>) -> Answer<Self::Answer> {
-        if control.state().readiness.phase() != Phase::Ready {
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<Self::Answer> {
+        if store.local.state.readiness.phase() != Phase::Ready {
             return Ok(None);
         }
         let (who, tenant) = (&self.who, &*self.tenant);
-        let writing = Writing::begin(control, tenant).await?;
+        let writing = Writing::begin(store, tenant).await?;
         let mut outcome = UsersImported { room: writing.room(), ..UsersImported::default() };
         let (entries, dry_run) = match self.change {
-            Change::One { row, keep_old, is_new } => (vec![one(control, &writing, who, row, keep_old, is_new)?], false),
+            Change::One { row, keep_old, is_new } => {
+                (vec![one(&store.local, &writing, who, row, keep_old, is_new)?], false)
+            }
             Change::Many { rows, generate_secrets, dry_run } => {
                 (many(&writing, who, rows, generate_secrets, &mut outcome).await?, dry_run)
             }
@@ -73,7 +71,7 @@ impl Call for WriteUsers {
 }
 
 fn one(
-    control: &Control,
+    local: &Local,
     writing: &Writing<'_>,
     who: &Principal,
     row: UserRow,
@@ -88,7 +86,7 @@ fn one(
     };
     let user = changed(who, before, row, keep_old)?;
     if !keep_old.is_zero() && user.kept(clock::now()).count() > OLD_PASSWORDS_MAX {
-        control.metrics().records_refused.add(1);
+        local.metrics.records_refused.add(1);
         let remedy = "wait until one expires, or end all of them by a change that keeps none";
         return Err(
             Problem::conflict(format!("{OLD_PASSWORDS_MAX} old passwords still work: {remedy}")).at("keep_old_s")
@@ -136,7 +134,7 @@ fn deletions(Writing { tenant, snapshot, .. }: &Writing<'_>, who: &Principal, na
     Ok(stored.map(|key| snapshot.stamp(key, &(), clock::now())).collect())
 }
 
-pub(super) fn missing(tenant: &str, name: &str) -> Problem {
+pub(crate) fn missing(tenant: &str, name: &str) -> Problem {
     Problem::not_found(format!("the tenant {tenant:?} has no user {name:?}")).at("user")
 }
 
@@ -145,14 +143,14 @@ fn locked() -> Problem {
 }
 
 /// Gives a row the hash of a new secret, and returns the secret.
-pub(super) fn generate(row: &mut UserRow) -> Result<String, Problem> {
+pub(crate) fn generate(row: &mut UserRow) -> Answer<String> {
     let (secret, hash) = generate_secret().map_err(|error| Problem::unavailable(error.to_string()))?;
     row.password_hash = Some(hash);
     Ok(secret)
 }
 
 /// The user with the changes of a row, whose password is hashed.
-fn changed(who: &Principal, mut user: StoredUser, row: UserRow, keep_old: Duration) -> Result<StoredUser, Problem> {
+fn changed(who: &Principal, mut user: StoredUser, row: UserRow, keep_old: Duration) -> Answer<StoredUser> {
     let by = if who.tenant.is_some() { DisabledBy::Tenant } else { DisabledBy::Platform };
     match row.disabled {
         Some(true) => user.disabled = user.disabled.max(Some(by)),
@@ -168,7 +166,7 @@ fn changed(who: &Principal, mut user: StoredUser, row: UserRow, keep_old: Durati
 }
 
 /// Says which row of an import has a problem.
-pub(super) fn in_row(at: usize, line: Option<u64>) -> impl Fn(Problem) -> Problem {
+pub(crate) fn in_row(at: usize, line: Option<u64>) -> impl Fn(Problem) -> Problem {
     move |problem| match line {
         Some(line) => Problem { detail: format!("line {line}: {}", problem.detail), field: None, ..problem },
         None => problem.within(&format!("users[{at}]")),

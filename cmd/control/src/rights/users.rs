@@ -1,16 +1,17 @@
 //! Users: list, add, change, delete, import.
 
-use super::Answer;
-use super::delayed_publishers::{after_new_password, after_new_rules, cancel_of_users};
 use super::user_writer::{Change, generate, in_row, missing, write};
-use crate::api_keys::Permissions;
-use crate::costly::Costly;
+use crate::Answer;
+use crate::keys::Permissions;
 use crate::local::Local;
-use crate::{Control, deletion};
+use crate::messages::delayed::publishers::{after_new_password, after_new_rules, cancel_of_users};
+use crate::records::RecordStore;
+use crate::tenants::deletion;
 use bifro_access::accounts::sheet::{self, SUPERUSER_ROLE};
-use bifro_access::accounts::{AccountEntry, Accounts, Key, Snapshot, hashing};
+use bifro_access::accounts::{AccountEntry, Key, Snapshot, hashing};
 use bifro_access::auth::hash::salt_of;
 use bifro_access::auth::users::{DisabledBy, StoredUser, is_generated, is_weak};
+use bifro_access::turns::FairTurns;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Paged;
 use bifro_api_types::users::{
@@ -27,6 +28,21 @@ use std::time::Duration;
 const IMPORT_PASSWORDS_MAX: usize = 100;
 /// The longest time in which an old password still works.
 const KEEP_OLD_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
+
+/// Passwords that a node hashes for the API at one time. Each takes a core, and 19 MiB.
+const HASHES_MAX: u64 = 1;
+
+/// What a change of users needs.
+pub struct Users {
+    store: Arc<RecordStore>,
+    hashes: FairTurns,
+}
+
+impl Users {
+    pub(crate) fn new(store: &Arc<RecordStore>) -> Self {
+        Self { store: store.clone(), hashes: FairTurns::new(HASHES_MAX) }
+    }
+}
 
 fn shown(entry: &AccountEntry, with_hash: bool) -> Option<User> {
     let Key::User { tenant, name } = entry.key()? else { return None };
@@ -48,7 +64,7 @@ fn shown(entry: &AccountEntry, with_hash: bool) -> Option<User> {
 }
 
 pub async fn list_users(
-    control: Arc<Control>,
+    store: Arc<RecordStore>,
     who: Principal,
     Paged(query, paging): Paged<UsersQuery>,
 ) -> Answer<Page<User>> {
@@ -58,7 +74,7 @@ pub async fn list_users(
     }
     let prefix = Key::User { tenant: &tenant, name: query.prefix.as_deref().unwrap_or_default() }.text();
     let (snapshot, from): (_, String) =
-        (control.accounts.snapshot(), control.cursors.read("users", paging.cursor.as_deref())?.unwrap_or_default());
+        (store.accounts.snapshot(), store.local.cursors.read("users", paging.cursor.as_deref())?.unwrap_or_default());
     // Deleted users count towards a page, so that each is quick.
     let mut entries = snapshot.below(&prefix, &from);
     let items = entries
@@ -67,30 +83,31 @@ pub async fn list_users(
         .filter_map(|entry| shown(entry, with_hashes))
         .take(paging.limit())
         .collect();
-    Ok(control.cursors.page("users", items, entries.next().map(AccountEntry::text)))
+    Ok(store.local.cursors.page("users", items, entries.next().map(AccountEntry::text)))
 }
 
-pub async fn show_user(accounts: Arc<Accounts>, who: Principal, query: UserQuery) -> Answer<User> {
+pub async fn show_user(store: Arc<RecordStore>, who: Principal, query: UserQuery) -> Answer<User> {
     let (tenant, name) = (&who.tenant(query.tenant)?, &query.user);
-    let found = accounts.snapshot().entry(&Key::User { tenant, name }.text()).and_then(|entry| shown(entry, false));
+    let found =
+        store.accounts.snapshot().entry(&Key::User { tenant, name }.text()).and_then(|entry| shown(entry, false));
     found.ok_or_else(|| missing(tenant, name))
 }
 
-pub async fn add_user(control: Arc<Control>, who: Principal, new: NewUser) -> Answer<UserChanged> {
+pub async fn add_user(users: Arc<Users>, who: Principal, new: NewUser) -> Answer<UserChanged> {
     let NewUser { tenant, user, password, password_hash, roles, disabled } = new;
     let change = UserChange { tenant, user, password, password_hash, roles, disabled, ..UserChange::default() };
-    write_user(&control, &who, change, true).await
+    write_user(&users, &who, change, true).await
 }
 
-pub async fn change_user(control: Arc<Control>, who: Principal, change: UserChange) -> Answer<UserChanged> {
-    write_user(&control, &who, change, false).await
+pub async fn change_user(users: Arc<Users>, who: Principal, change: UserChange) -> Answer<UserChanged> {
+    write_user(&users, &who, change, false).await
 }
 
-pub async fn delete_user(control: Arc<Control>, who: Principal, query: UserQuery) -> Answer<Changed> {
+pub async fn delete_user(store: Arc<RecordStore>, who: Principal, query: UserQuery) -> Answer<Changed> {
     let tenant = who.tenant(query.tenant)?;
-    let mut unanswered = write(&control, &who, &tenant, Change::Delete(query.user.clone())).await?.unanswered;
-    let notice = cancel_of_users(&control, &tenant, [query.user.clone()].into()).await;
-    unanswered.extend(deletion::erase_user(&control, tenant, query.user).await);
+    let mut unanswered = write(&store.peers, &who, &tenant, Change::Delete(query.user.clone())).await?.unanswered;
+    let notice = cancel_of_users(&store.peers, &tenant, [query.user.clone()].into()).await;
+    unanswered.extend(deletion::erase_user(&store, tenant, query.user).await);
     Ok(Changed { notice, ..Changed::of(1, unanswered) })
 }
 
@@ -131,7 +148,7 @@ fn resolve_superuser(snapshot: &Snapshot, tenant: &str, row: &mut UserRow) {
     row.roles = Some(roles);
 }
 
-fn check_rows(rows: &[UserRow]) -> Result<(), Problem> {
+fn check_rows(rows: &[UserRow]) -> Answer<()> {
     if rows.len() > IMPORT_USERS_MAX {
         return Err(too_many());
     }
@@ -150,7 +167,7 @@ fn salts<'r>(snapshot: &Snapshot, tenant: &str, rows: impl Iterator<Item = &'r U
 }
 
 /// Hashes the passwords of an import. A row with its user's present password gets the stored hash.
-async fn hash_rows(costly: &Costly, snapshot: &Snapshot, tenant: &str, rows: &mut [UserRow]) -> Result<(), Problem> {
+async fn hash_rows(hashes: &FairTurns, snapshot: &Snapshot, tenant: &str, rows: &mut [UserRow]) -> Answer<()> {
     let replaced = |row: &UserRow| snapshot.user(tenant, &row.user).filter(|user| user.replaced_slow.is_some());
     let is_due = |row: &&UserRow| row.password.is_some() || hashing::needs_salt(row) && replaced(row).is_some();
     let due = Vec::from_iter(rows.iter().filter(is_due));
@@ -160,7 +177,7 @@ async fn hash_rows(costly: &Costly, snapshot: &Snapshot, tenant: &str, rows: &mu
     let salts = salts(snapshot, tenant, due.into_iter());
     for row in rows {
         let salt = salts.get(&row.user).map(String::as_str);
-        hash(costly, tenant, row, salt).await?;
+        hash(hashes, tenant, row, salt).await?;
         if let Some(given) = row.slow_fingerprint.take()
             && let Some(user) = replaced(row).filter(|user| user.replaced_slow.as_ref() == Some(&given))
         {
@@ -170,32 +187,32 @@ async fn hash_rows(costly: &Costly, snapshot: &Snapshot, tenant: &str, rows: &mu
     Ok(())
 }
 
-pub async fn import_users(control: Arc<Control>, who: Principal, import: UserImport) -> Answer<UsersImported> {
+pub async fn import_users(users: Arc<Users>, who: Principal, import: UserImport) -> Answer<UsersImported> {
     let UserImport { generate_secrets, dry_run, .. } = import;
-    let (tenant, snapshot) = (&who.tenant(import.tenant.clone())?, control.accounts.snapshot());
+    let (tenant, snapshot) = (&who.tenant(import.tenant.clone())?, users.store.accounts.snapshot());
     let (mut rows, about_file) = rows_of(tenant, import)?;
     rows.iter_mut().for_each(|row| resolve_superuser(&snapshot, tenant, row));
     check_rows(&rows)?;
     for (at, row) in rows.iter().enumerate() {
-        check_not_in_file(&control.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
+        check_not_in_file(&users.store.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
     }
-    hash_rows(&control.costly, &snapshot, tenant, &mut rows).await?;
+    hash_rows(&users.hashes, &snapshot, tenant, &mut rows).await?;
     let salts = salts(&snapshot, tenant, rows.iter().filter(|row| dry_run && row.password_hash.is_none()));
     let notice =
-        joined([notice(&control, tenant), about_file, rows.iter().find_map(|row| about_slash(tenant, &row.user))]);
+        joined([notice(&users.store, tenant), about_file, rows.iter().find_map(|row| about_slash(tenant, &row.user))]);
     let disabled =
         rows.iter().filter(|row| !dry_run && row.disabled == Some(true)).map(|row| row.user.clone()).collect();
-    let imported = write(&control, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await?;
-    let notice = joined([notice, cancel_of_users(&control, tenant, disabled).await]);
+    let imported = write(&users.store.peers, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await?;
+    let notice = joined([notice, cancel_of_users(&users.store.peers, tenant, disabled).await]);
     Ok(UsersImported { salts, notice, ..imported })
 }
 
 /// Runs [`hashing::hash`] on another thread, if it is due.
-async fn hash(costly: &Costly, tenant: &str, row: &mut UserRow, salt: Option<&str>) -> Result<(), Problem> {
+async fn hash(hashes: &FairTurns, tenant: &str, row: &mut UserRow, salt: Option<&str>) -> Answer<()> {
     if !hashing::is_due(row, salt) {
         return Ok(());
     }
-    let _turn = costly.hashes.take(&tenant.into(), 1).await;
+    let _turn = hashes.take(&tenant.into(), 1).await;
     let (mut taken, salt) = (std::mem::take(row), salt.map(str::to_owned));
     let hashed =
         tokio::task::spawn_blocking(move || hashing::hash(&mut taken, salt.as_deref()).ok().map(|()| taken)).await;
@@ -204,7 +221,7 @@ async fn hash(costly: &Costly, tenant: &str, row: &mut UserRow, salt: Option<&st
 }
 
 /// Adds a user if `is_new`, and otherwise changes one.
-async fn write_user(control: &Arc<Control>, who: &Principal, change: UserChange, is_new: bool) -> Answer<UserChanged> {
+async fn write_user(users: &Users, who: &Principal, change: UserChange, is_new: bool) -> Answer<UserChanged> {
     let UserChange { tenant, user, password, password_hash, generate_secret, keep_old_s, roles, disabled } = change;
     let (tenant, name, keep_old) = (&who.tenant(tenant)?, &user, Duration::from_secs(keep_old_s.unwrap_or(0)));
     let mut row = UserRow { user: user.clone(), password, password_hash, roles, disabled, ..UserRow::default() };
@@ -216,17 +233,17 @@ async fn write_user(control: &Arc<Control>, who: &Principal, change: UserChange,
     if keep_old > KEEP_OLD_MAX || keep_old_s.is_some() && !has_password && !generate_secret {
         return Err(Problem::invalid("keep_old_s", "this needs a new password, and is at most 366 days"));
     }
-    hash(&control.costly, tenant, &mut row, None).await?;
+    hash(&users.hashes, tenant, &mut row, None).await?;
     let secret = (generate_secret || is_new && !has_password).then(|| generate(&mut row)).transpose()?;
-    check_not_in_file(&control.local, who, tenant, name)?;
-    let notice = joined([notice(control, tenant), about_slash(tenant, name).filter(|_| is_new)]);
+    check_not_in_file(&users.store.local, who, tenant, name)?;
+    let notice = joined([notice(&users.store, tenant), about_slash(tenant, name).filter(|_| is_new)]);
     let (has_roles, change) = (row.roles.is_some(), Change::One { row, keep_old, is_new });
-    let unanswered = write(control, who, tenant, change).await?.unanswered;
+    let unanswered = write(&users.store.peers, who, tenant, change).await?.unanswered;
     let about_delayed = match disabled {
         _ if is_new => None,
-        Some(true) => cancel_of_users(control, tenant, [name.clone()].into()).await,
-        _ if has_password || generate_secret => after_new_password(control, tenant, name).await,
-        _ if has_roles => after_new_rules(control, tenant).await,
+        Some(true) => cancel_of_users(&users.store.peers, tenant, [name.clone()].into()).await,
+        _ if has_password || generate_secret => after_new_password(&users.store.peers, tenant, name).await,
+        _ if has_roles => after_new_rules(&users.store.peers, tenant).await,
         _ => None,
     };
     let notice = joined([notice, about_delayed]);
@@ -235,13 +252,13 @@ async fn write_user(control: &Arc<Control>, who: &Principal, change: UserChange,
 }
 
 /// What the operator may not expect of a change of this tenant's users.
-fn notice(control: &Control, tenant: &str) -> Option<String> {
+fn notice(store: &RecordStore, tenant: &str) -> Option<String> {
     let is_new = tenant != DEFAULT_TENANT
-        && control.accounts.snapshot().summary(tenant).bytes == 0
-        && !control.local.policies.knows(tenant);
-    if !control.accounts.is_in_use() {
+        && store.accounts.snapshot().summary(tenant).bytes == 0
+        && !store.local.policies.knows(tenant);
+    if !store.accounts.is_in_use() {
         Some("no listener of this node asks for these users: add \"users\" to the list `auth` of a listener".to_owned())
-    } else if !control.accounts.has_disk() && control.peers.is_alone() {
+    } else if !store.accounts.has_disk() && store.peers.is_alone() {
         Some("store.durability is \"volatile\", so the node forgets its users when it stops".to_owned())
     } else {
         is_new.then(|| {
@@ -265,7 +282,7 @@ fn joined(notices: impl IntoIterator<Item = Option<String>>) -> Option<String> {
 }
 
 /// Otherwise a customer could give itself the sessions and the rights of a user that the platform has set up.
-fn check_not_in_file(local: &Local, who: &Principal, tenant: &str, user: &str) -> Result<(), Problem> {
+fn check_not_in_file(local: &Local, who: &Principal, tenant: &str, user: &str) -> Answer<()> {
     if who.tenant.is_some() && local.auth().is_some_and(|auth| auth.has_in_file(tenant, user)) {
         return Err(
             Problem::conflict(format!("the platform has a user {user:?} in a file: choose another name")).at("user")

@@ -2,11 +2,12 @@
 
 use super::ring::Ring;
 use super::{POLL_INTERVAL, Spec, Stamped, Streams, Tap};
+use crate::Answer;
 use crate::calls::Call;
+use crate::calls::walk::PAGE_BYTES;
 use crate::local::Local;
-use crate::tasks::spawn;
-use crate::walk::PAGE_BYTES;
-use crate::{Control, lock};
+use crate::local::tasks::spawn;
+use bifro_access::lock;
 use bifro_api_types::Problem;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// One feed of presence serves all tenants.
 const PRESENCE: Spec = Spec::Presence { tenant: None };
 
-calls! { Poll = "poll_events" }
+calls! { Streams: Poll = "poll_events" }
 
 #[derive(Debug)]
 pub(super) struct Feed {
@@ -94,17 +95,17 @@ pub(crate) struct Polled {
 impl Call for Poll {
     type Answer = Polled;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Polled, Problem> {
+    async fn run(self, streams: &Arc<Streams>) -> Answer<Polled> {
         let (key, tenant) = match self.spec {
             Spec::Presence { tenant } => (PRESENCE, tenant),
             spec => (spec, None),
         };
         let (polled, is_installed) = {
-            let mut feeds = lock(&control.streams.feeds);
+            let mut feeds = lock(&streams.feeds);
             let feed =
-                feeds.entry(key.clone()).or_insert_with(|| Feed::new(&control.local, key.clone(), key.lifetime()));
+                feeds.entry(key.clone()).or_insert_with(|| Feed::new(&streams.local, key.clone(), key.lifetime()));
             (feed.ends_at, feed.polled_at) = (Instant::now() + key.lifetime(), Some(Instant::now()));
-            let now = control.local.clock.now().as_micros();
+            let now = streams.local.clock.now().as_micros();
             let mut is_drained = feed.fill();
             while self.from.is_none() && !is_drained {
                 is_drained = feed.fill();
@@ -118,10 +119,10 @@ impl Call for Poll {
             (Polled { now, events, dropped, mark: Mark { feed: feed.id, next }, complete_until }, feed.is_installed)
         };
         if !is_installed {
-            if !control.streams.install_taps().await {
+            if !streams.install_taps().await {
                 return Err(Problem::unavailable("a shard is too busy"));
             }
-            lock(&control.streams.feeds).entry(key).and_modify(|feed| feed.is_installed = true);
+            lock(&streams.feeds).entry(key).and_modify(|feed| feed.is_installed = true);
         }
         Ok(polled)
     }

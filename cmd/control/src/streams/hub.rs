@@ -6,12 +6,13 @@
 use super::feed::{Mark, Poll, Polled};
 use super::presence::Tracker;
 use super::ring::Ring;
-use super::{POLL_INTERVAL, Spec, event};
+use super::{POLL_INTERVAL, Spec, Streams, event};
+use crate::Answer;
 use crate::calls::Member;
-use crate::tasks::spawn;
-use crate::{Control, lock};
+use crate::local::tasks::spawn;
+use bifro_access::lock;
+use bifro_api_types::Unanswered;
 use bifro_api_types::streams::{Kind, StreamEvent};
-use bifro_api_types::{Problem, Unanswered};
 use bifro_core::ids::NodeId;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -78,7 +79,7 @@ enum Item {
 
 /// The state of a hub's task.
 struct Merger {
-    control: Arc<Control>,
+    streams: Arc<Streams>,
     spec: Spec,
     began: u64,
     sources: BTreeMap<Process, Source>,
@@ -92,12 +93,12 @@ struct Merger {
 
 impl Merger {
     fn now(&self) -> u64 {
-        self.control.local.clock.now().as_micros()
+        self.streams.local.clock.now().as_micros()
     }
 
     /// Keeps the order of each source, even when its clock is corrected.
     fn queue(&mut self, from: Process, time: u64, item: Item) {
-        let Some(source) = self.sources.get_mut(&from) else { return };
+        let source = self.sources.get_mut(&from).expect("only known processes report");
         (source.last, self.arrivals) = (source.last.max(time), self.arrivals + 1);
         let place = (source.last, self.arrivals);
         if let Item::Event(event) = &item
@@ -110,13 +111,14 @@ impl Merger {
 
     /// Notes which nodes have come and gone. Returns the polls to begin.
     fn polls(&mut self) -> Vec<(Member, Poll)> {
-        let (now, (members, _), is_first) = (self.now(), self.control.peers.members(), self.sources.is_empty());
+        let (now, (members, _), is_first) = (self.now(), self.streams.peers.members(), self.sources.is_empty());
         let is_absent = |(id, nonce): Process| !members.iter().any(|member| (member.id, member.nonce) == (id, nonce));
         for process in self.sources.keys().copied().filter(|&process| is_absent(process)).collect::<Vec<_>>() {
-            let source = self.sources.entry(process).or_default();
+            let source = self.sources.get_mut(&process).expect("it was just listed");
             let is_gone = now - source.heard_at > self.spec.lifetime().as_micros() as u64
                 || members.iter().any(|member| member.id == process.0);
-            if !std::mem::replace(&mut source.is_lost, true) {
+            if !source.is_lost {
+                source.is_lost = true;
                 self.queue(process, now, Item::Lost);
             }
             if is_gone {
@@ -124,18 +126,21 @@ impl Merger {
                 self.sources.remove(&process);
             }
         }
-        let poll = |member: Member| {
+        let mut polls = Vec::new();
+        for member in members {
             // A node that is met later has recorded what happened before.
             let new = || Source { mark: (!is_first).then(Mark::default), heard_at: now, ..Source::default() };
             let source = self.sources.entry((member.id, member.nonce)).or_insert_with(new);
-            (!std::mem::replace(&mut source.is_asked, true))
-                .then(|| (member, Poll { spec: self.spec.clone(), from: source.mark }))
-        };
-        members.iter().cloned().filter_map(poll).collect()
+            if !source.is_asked {
+                source.is_asked = true;
+                polls.push((member, Poll { spec: self.spec.clone(), from: source.mark }));
+            }
+        }
+        polls
     }
 
     /// Takes the answer to a poll. Returns whether the node has more.
-    fn take(&mut self, from: Process, asked_at: u64, answer: Result<Polled, Problem>) -> bool {
+    fn take(&mut self, from: Process, asked_at: u64, answer: Answer<Polled>) -> bool {
         let now = self.now();
         let Some(source) = self.sources.get_mut(&from) else { return false };
         (source.is_asked, source.problem) = (false, answer.as_ref().err().map(|problem| problem.detail.clone()));
@@ -144,13 +149,16 @@ impl Merger {
             return false;
         };
         let measured = (now - asked_at, asked_at.midpoint(now).cast_signed() - polled.now.cast_signed());
-        let (_, offset) = *source
-            .clock
-            .insert(source.clock.map_or(measured, |(took, offset)| measured.min((took + DRIFT_US, offset))));
+        let quickest = source.clock.map_or(measured, |(took, offset)| measured.min((took + DRIFT_US, offset)));
+        source.clock = Some(quickest);
+        let (_, offset) = quickest;
         let local = |time: u64| time.saturating_add_signed(offset);
         (source.heard_at, source.complete_until) = (now, local(polled.complete_until.unwrap_or(polled.now)));
         let known_feed = source.mark.replace(polled.mark).map_or(0, |mark| mark.feed);
-        let is_back = polled.complete_until.is_none() && std::mem::take(&mut source.is_lost);
+        let is_back = polled.complete_until.is_none() && source.is_lost;
+        if is_back {
+            source.is_lost = false;
+        }
         if known_feed != 0 && known_feed != polled.mark.feed {
             self.queue(from, 0, Item::Gap(None));
         }
@@ -190,7 +198,7 @@ impl Merger {
 
     fn pass(&mut self, from: Process, time: u64, item: Item, out: &mut Vec<StreamEvent>) {
         let notice =
-            |kind| StreamEvent { node: from.0.to_string(), ..event::now(&self.control.local.reporter, kind, None) };
+            |kind| StreamEvent { node: from.0.to_string(), ..event::now(&self.streams.local.reporter, kind, None) };
         match item {
             Item::Event(event) => match &event.connection {
                 Some(connection) => {
@@ -202,7 +210,7 @@ impl Merger {
                 None => out.push(*event),
             },
             Item::Gap(count) => {
-                self.control.metrics().stream_events_dropped.add(count.unwrap_or(1));
+                self.streams.local.metrics.stream_events_dropped.add(count.unwrap_or(1));
                 let reason =
                     Some("the node had more events than a stream takes, or was out of reach for too long".to_owned());
                 out.push(StreamEvent { count, reason, ..notice(Kind::Dropped) });
@@ -219,7 +227,7 @@ impl Merger {
 
     /// None until every node has answered or failed once.
     fn unanswered(&self) -> Option<Vec<Unanswered>> {
-        let (_, mut unanswered) = self.control.peers.members();
+        let (_, mut unanswered) = self.streams.peers.members();
         for ((node, _), source) in self.sources.iter().filter(|(_, source)| !source.is_lost) {
             if source.mark.is_none() && self.now() - self.began < PATIENCE_US {
                 return None;
@@ -238,7 +246,11 @@ impl Merger {
             let bytes = frame.len();
             frames.push(frame.into(), bytes);
         }
-        hub.unanswered.send_if_modified(|known| std::mem::replace(known, unanswered) != *known || !events.is_empty());
+        hub.unanswered.send_if_modified(|known| {
+            let has_changed = *known != unanswered;
+            *known = unanswered;
+            has_changed || !events.is_empty()
+        });
     }
 
     /// Runs until the hub has been without readers for a while.
@@ -252,12 +264,12 @@ impl Merger {
                 Some((from, asked_at, answer)) = polls.next() => self.take(from, asked_at, answer),
             };
             for (member, poll) in if is_due { self.polls() } else { Vec::new() } {
-                let control = self.control.clone();
+                let streams = self.streams.clone();
                 polls.push(async move {
                     (
                         (member.id, member.nonce),
-                        control.local.clock.now().as_micros(),
-                        control.call(&member, poll).await,
+                        streams.local.clock.now().as_micros(),
+                        streams.peers.call(&member, poll).await,
                     )
                 });
             }
@@ -268,23 +280,23 @@ impl Merger {
             // A poll of this node never waits.
             tokio::task::yield_now().await;
         }
-        lock(&self.control.streams.hubs).remove(&self.spec);
+        lock(&self.streams.hubs).remove(&self.spec);
     }
 }
 
 /// The hub of a stream. It is started if need be.
-pub(super) fn find_or_start(control: &Arc<Control>, spec: Spec) -> Arc<Hub> {
+pub(super) fn find_or_start(streams: &Arc<Streams>, spec: Spec) -> Arc<Hub> {
     let start = |spec: &Spec| {
-        let began = control.local.clock.now().as_micros();
+        let began = streams.local.clock.now().as_micros();
         let hub = Arc::new(Hub {
-            id: control.peers.me().nonce ^ began,
+            id: streams.peers.me().nonce ^ began,
             frames: Mutex::default(),
             unanswered: watch::Sender::new(None),
         });
         let (sources, waiting, ends, tracker) = Default::default();
         spawn(
             Merger {
-                control: control.clone(),
+                streams: streams.clone(),
                 spec: spec.clone(),
                 began,
                 sources,
@@ -297,5 +309,5 @@ pub(super) fn find_or_start(control: &Arc<Control>, spec: Spec) -> Arc<Hub> {
         );
         hub
     };
-    lock(&control.streams.hubs).entry(spec).or_insert_with_key(start).clone()
+    lock(&streams.hubs).entry(spec).or_insert_with_key(start).clone()
 }

@@ -11,14 +11,17 @@ mod hub;
 mod presence;
 mod reader;
 mod ring;
+pub(crate) mod sys;
 
 pub use bifro_events::reports::{Spec, Stamped, Tap};
-pub(super) use feed::calls;
+pub(crate) use feed::calls;
 pub use reader::{Reader, STREAMS_MAX};
 
-use super::local::Local;
-use super::lock;
-use super::tasks::join_all;
+use crate::calls::Peers;
+use crate::keys::ApiKeys;
+use crate::local::Local;
+use crate::local::tasks::join_all;
+use bifro_access::lock;
 use bifro_broker::{AdminCommand, Observer, Observers};
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_events::reports::Taps;
@@ -35,6 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Streams {
     local: Arc<Local>,
+    peers: Arc<Peers>,
+    api_keys: Arc<ApiKeys>,
     /// Taps of the webhook and of `$SYS`.
     lasting: Mutex<Vec<Arc<Tap>>>,
     feeds: Mutex<HashMap<Spec, feed::Feed>>,
@@ -44,13 +49,14 @@ pub struct Streams {
 }
 
 impl Streams {
-    pub(super) fn new(local: Arc<Local>) -> Self {
+    pub(crate) fn new(api_keys: &Arc<ApiKeys>) -> Self {
         let (lasting, feeds, hubs, readers) = Default::default();
-        Self { local, lasting, feeds, hubs, readers }
+        let (local, peers) = (api_keys.store.local.clone(), api_keys.store.peers.clone());
+        Self { local, peers, api_keys: api_keys.clone(), lasting, feeds, hubs, readers }
     }
 
     /// A tap for the life of the process. It takes effect with [`Self::start`].
-    pub(super) fn lasting_tap(&self, spec: Spec) -> (Arc<Tap>, mpsc::Receiver<Box<Stamped>>) {
+    pub(crate) fn lasting_tap(&self, spec: Spec) -> (Arc<Tap>, mpsc::Receiver<Box<Stamped>>) {
         let (tap, events) = Tap::new(spec);
         lock(&self.lasting).push(tap.clone());
         (tap, events)

@@ -4,9 +4,9 @@
 //! connection. So an end that its node cannot report in time is made up here, and the late report is left out.
 
 use super::hub::Process;
-use crate::clock;
 use bifro_api_types::clients::Protocol;
 use bifro_api_types::streams::{Kind, StreamEvent};
+use bifro_events::clock;
 use smallvec::SmallVec;
 use std::collections::{HashMap, HashSet, VecDeque};
 

@@ -2,7 +2,8 @@
 
 use super::hub::{self, Hub};
 use super::{Spec, Streams, event};
-use crate::{Control, lock};
+use crate::Answer;
+use bifro_access::lock;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::streams::{Kind, StreamEvent};
 use bifro_api_types::{Problem, Unanswered};
@@ -22,7 +23,7 @@ const HUBS_PER_STREAM: usize = 4;
 const CHUNK_BYTES: usize = 64 << 10;
 
 pub struct Reader {
-    control: Arc<Control>,
+    streams: Arc<Streams>,
     who: Principal,
     hub: Arc<Hub>,
     news: watch::Receiver<Option<Vec<Unanswered>>>,
@@ -34,22 +35,22 @@ impl Reader {
     /// Returns the first events, and the reader of the rest. By then, all nodes that answer are recording. `last_id`
     /// names the last event that an earlier reader has got.
     pub async fn open(
-        control: &Arc<Control>,
+        streams: &Arc<Streams>,
         spec: Spec,
         who: Principal,
         last_id: Option<&str>,
-    ) -> Result<(String, Self), Problem> {
-        control.streams.admit_reader(&who)?;
-        let hub = hub::find_or_start(control, spec);
+    ) -> Answer<(String, Self)> {
+        streams.admit_reader(&who)?;
+        let hub = hub::find_or_start(streams, spec);
         let end = lock(&hub.frames).end();
         let resumed = last_id.and_then(|id| id.strip_prefix(&format!("{:x}-", hub.id))?.parse::<u64>().ok());
         let (resumed, news) = (resumed.filter(|&next| next <= end), hub.unanswered.subscribe());
-        let mut reader = Self { control: control.clone(), who, news, next: resumed.unwrap_or(end), hub };
+        let mut reader = Self { streams: streams.clone(), who, news, next: resumed.unwrap_or(end), hub };
         let unanswered =
             reader.news.wait_for(Option::is_some).await.ok().and_then(|news| news.clone()).unwrap_or_default();
         let mut first = reader.hub.frame(
             reader.next,
-            &StreamEvent { unanswered, ..event::now(&control.local.reporter, Kind::Started, None) },
+            &StreamEvent { unanswered, ..event::now(&streams.local.reporter, Kind::Started, None) },
         );
         if last_id.is_some() && resumed.is_none() {
             first += &reader.dropped(
@@ -67,7 +68,7 @@ impl Reader {
             &StreamEvent {
                 count,
                 reason: Some(reason.to_owned()),
-                ..event::now(&self.control.local.reporter, Kind::Dropped, None)
+                ..event::now(&self.streams.local.reporter, Kind::Dropped, None)
             },
         )
     }
@@ -77,7 +78,7 @@ impl Reader {
         let (frames, missing, next) = ring.read(self.next, CHUNK_BYTES);
         let mut chunk = Vec::new();
         if missing > 0 {
-            self.control.metrics().stream_events_dropped.add(missing);
+            self.streams.local.metrics.stream_events_dropped.add(missing);
             chunk = self.dropped(self.next + missing, Some(missing), "the stream was read too slowly").into_bytes();
         }
         frames.into_iter().for_each(|frame| chunk.extend_from_slice(frame));
@@ -88,7 +89,7 @@ impl Reader {
     /// The next events, or a heartbeat. `None` once the reader's key has ended.
     pub async fn next_chunk(mut self) -> Option<(Bytes, Self)> {
         let heartbeat = tokio::time::Instant::now() + STREAM_HEARTBEAT;
-        while self.control.api_keys.still_admits(&self.who) {
+        while self.streams.api_keys.still_admits(&self.who) {
             let chunk = self.read();
             if !chunk.is_empty() {
                 return Some((chunk.into(), self));
@@ -103,12 +104,12 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.control.streams.release_reader(&self.who);
+        self.streams.release_reader(&self.who);
     }
 }
 
 impl Streams {
-    pub fn admit_reader(&self, who: &Principal) -> Result<(), Problem> {
+    pub fn admit_reader(&self, who: &Principal) -> Answer<()> {
         let mut readers = lock(&self.readers);
         let (hubs, all) = (lock(&self.hubs), readers.values().sum::<usize>());
         let is_tenant_full = who.tenant.as_deref().is_some_and(|tenant| {
@@ -131,10 +132,12 @@ impl Streams {
     }
 
     pub fn release_reader(&self, who: &Principal) {
-        lock(&self.readers).retain(|tenant, open| {
-            *open -= usize::from(*tenant == who.tenant);
-            *open > 0
-        });
+        let mut readers = lock(&self.readers);
+        let open = readers.get_mut(&who.tenant).expect("the reader was admitted");
+        *open -= 1;
+        if *open == 0 {
+            readers.remove(&who.tenant);
+        }
         self.local.metrics.streams.sub(1);
     }
 }

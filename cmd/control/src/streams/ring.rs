@@ -34,7 +34,8 @@ impl<T> Ring<T> {
         self.items.push_back((self.next, bytes, item));
         (self.next, self.bytes) = (self.next + 1, self.bytes + bytes);
         while self.bytes > BYTES_MAX {
-            self.bytes -= self.items.pop_front().map_or(self.bytes, |(_, bytes, _)| bytes);
+            let (_, bytes, _) = self.items.pop_front().expect("only items have bytes");
+            self.bytes -= bytes;
         }
     }
 

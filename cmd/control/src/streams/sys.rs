@@ -3,12 +3,14 @@
 //! Statistics are published only for tenants that have had a subscriber since the node started, at once for a new one,
 //! and then at an interval. Nodes with subscribers ask the node with the lowest id, so that each value comes once.
 
-use super::calls::Call;
-use super::local::Local;
-use super::streams::Spec;
-use super::tasks::spawn;
-use super::{Control, figures, lock, message};
-use bifro_api_types::Problem;
+use super::{Spec, Streams};
+use crate::Answer;
+use crate::calls::Call;
+use crate::local::Local;
+use crate::local::tasks::spawn;
+use crate::records::RecordStore;
+use crate::tenants::figures;
+use bifro_access::lock;
 use bifro_api_types::streams::StreamEvent;
 use bifro_api_types::tenants::{Figures, Totals};
 use bifro_broker::{AdminCommand, ConnectionTerms};
@@ -16,6 +18,7 @@ use bifro_core::admin::Reply;
 use bifro_core::client::Version;
 use bifro_core::config::AdminConfig;
 use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_events::message;
 use bifro_events::reports::as_level;
 use bifro_mqtt::topic::{SYS_PREFIX, check_name};
 use serde::{Deserialize, Serialize};
@@ -31,12 +34,13 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// The windows of the load averages, in minutes.
 const WINDOWS: [u32; 3] = [1, 5, 15];
 
-calls! { PublishSys = "publish_sys" }
+calls! { Sys: PublishSys = "publish_sys" }
 
 /// Who wants statistics, and what was published for them.
 #[derive(Debug)]
-pub(super) struct Sys {
+pub(crate) struct Sys {
     local: Arc<Local>,
+    store: Arc<RecordStore>,
     config: AdminConfig,
     /// Tenants with a subscriber on this node, and whether one is new.
     wanted: Mutex<BTreeMap<String, bool>>,
@@ -114,40 +118,37 @@ impl History {
 
 /// Asks for statistics for some tenants: at once if the flag is set, and otherwise if they are due.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct PublishSys {
+pub(crate) struct PublishSys {
     tenants: BTreeMap<String, bool>,
 }
 
 impl Call for PublishSys {
     type Answer = ();
 
-    async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
+    async fn run(self, sys: &Arc<Sys>) -> Answer<()> {
         // A little early, or a caller with the same interval would miss every other time.
-        let interval = control.sys.interval().mul_f64(0.9);
+        let interval = sys.interval().mul_f64(0.9);
         let is_due = |tenant: &String| {
-            lock(&control.sys.published)
-                .get(tenant)
-                .and_then(|history| history.at)
-                .is_none_or(|at| at.elapsed() >= interval)
+            lock(&sys.published).get(tenant).and_then(|history| history.at).is_none_or(|at| at.elapsed() >= interval)
         };
         let due: Vec<_> =
             self.tenants.into_iter().filter(|(tenant, is_new)| *is_new || is_due(tenant)).map(|of| of.0).collect();
         if due.is_empty() {
             return Ok(());
         }
-        let (counted, _) = figures::count(control, due.clone()).await;
+        let (counted, _) = figures::count(&sys.store, due.clone()).await;
         for (tenant, own) in due.iter().zip(counted.tenants) {
             let (figures, totals) =
                 if tenant == DEFAULT_TENANT { (counted.all, Some(counted.totals)) } else { (own, None) };
             let uptime_s = counted.totals.uptime_s;
-            let values = lock(&control.sys.published).entry(tenant.clone()).or_default().advance(
+            let values = lock(&sys.published).entry(tenant.clone()).or_default().advance(
                 Instant::now(),
                 figures,
                 uptime_s,
                 totals,
             );
             for (topic, value) in values {
-                control.sys.publish(tenant, &format!("broker/{topic}"), &value);
+                sys.publish(tenant, &format!("broker/{topic}"), &value);
             }
             // The shard's mailbox holds the values of a few hundred tenants only.
             tokio::time::sleep(Duration::from_micros(100)).await;
@@ -157,9 +158,16 @@ impl Call for PublishSys {
 }
 
 impl Sys {
-    pub(super) fn new(local: Arc<Local>, config: &AdminConfig) -> Self {
+    pub(crate) fn new(store: &Arc<RecordStore>, config: &AdminConfig) -> Self {
         let (wanted, has_new_subscriber, published) = Default::default();
-        Self { local, config: config.clone(), wanted, has_new_subscriber, published }
+        Self {
+            local: store.local.clone(),
+            store: store.clone(),
+            config: config.clone(),
+            wanted,
+            has_new_subscriber,
+            published,
+        }
     }
 
     fn interval(&self) -> Duration {
@@ -171,7 +179,7 @@ impl Sys {
         self.config.sys_tenants.iter().any(names)
     }
 
-    pub(super) fn note_subscriber(&self, tenant: &str) {
+    pub(crate) fn note_subscriber(&self, tenant: &str) {
         if self.serves(tenant) {
             lock(&self.wanted).insert(tenant.to_owned(), true);
             self.has_new_subscriber.notify_one();
@@ -214,7 +222,7 @@ impl Sys {
 
     fn publish(&self, tenant: &str, below: &str, payload: &str) {
         let topic = [SYS_PREFIX, below].concat();
-        if check_name(&topic, &super::selector::ANY_TOPIC).is_ok() {
+        if check_name(&topic, &bifro_events::selection::ANY_TOPIC).is_ok() {
             let (publisher, message) =
                 (message::publisher(tenant, "", &topic), message::plain(&topic, payload.as_bytes()));
             self.local.shards.tell(0, AdminCommand::Publish(publisher, message, Reply::new(drop)));
@@ -236,13 +244,12 @@ fn as_in_emqx(reason: &str, is_tls: bool) -> &str {
 }
 
 /// Starts the tasks that `[admin]` asks for.
-pub(super) fn start(control: &Arc<Control>) {
-    if control.sys.config.sys_interval_s > 0 {
-        spawn(ask_for_statistics(control.clone()));
+pub(crate) fn start(sys: &Arc<Sys>, streams: &Streams) {
+    if sys.config.sys_interval_s > 0 {
+        spawn(ask_for_statistics(sys.clone()));
     }
-    if control.sys.config.sys_client_events {
-        let (sys, (_, mut events)) =
-            (control.sys.clone(), control.streams.lasting_tap(Spec::Presence { tenant: None }));
+    if sys.config.sys_client_events {
+        let (sys, (_, mut events)) = (sys.clone(), streams.lasting_tap(Spec::Presence { tenant: None }));
         spawn(async move {
             while let Some(stamped) = events.recv().await {
                 stamped.terms.into_iter().for_each(|terms| sys.publish_presence(&stamped.event, terms));
@@ -251,22 +258,20 @@ pub(super) fn start(control: &Arc<Control>) {
     }
 }
 
-async fn ask_for_statistics(control: Arc<Control>) {
-    control.sys.has_new_subscriber.notified().await;
-    let mut ticks = tokio::time::interval(control.sys.interval());
+async fn ask_for_statistics(sys: Arc<Sys>) {
+    sys.has_new_subscriber.notified().await;
+    let mut ticks = tokio::time::interval(sys.interval());
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            () = control.sys.has_new_subscriber.notified() => {}
+            () = sys.has_new_subscriber.notified() => {}
         }
-        let tenants = lock(&control.sys.wanted)
-            .iter_mut()
-            .map(|(tenant, is_new)| (tenant.clone(), std::mem::take(is_new)))
-            .collect();
+        let tenants =
+            lock(&sys.wanted).iter_mut().map(|(tenant, is_new)| (tenant.clone(), std::mem::take(is_new))).collect();
         let call = PublishSys { tenants };
-        for member in control.peers.members().0 {
-            if control.call(&member, call.clone()).await.is_ok() {
+        for member in sys.store.peers.members().0 {
+            if sys.store.peers.call(&member, call.clone()).await.is_ok() {
                 break;
             }
         }

@@ -12,23 +12,29 @@
 //! Another node may finish first, and then the name may have a new owner. So before each step, a node asks a majority
 //! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
 
-use super::calls::{Answers, Call};
-use super::operations::{erase_delayed, erase_queues, erase_retained, operate, scan_range};
-use super::selector::session_key;
-use super::tasks::{join_all, spawn};
-use super::walk::{self, Part, no_leader};
-use super::{Control, accounts, clock, lock, replication};
-use crate::tenants::{DELETED, DELETING, SUSPENDED};
+use crate::Answer;
+use crate::calls::walk::{self, Part, no_leader};
+use crate::calls::{Answers, Call, Peers};
+use crate::clients::selector::session_key;
+use crate::clients::sessions::{operate, scan_range};
+use crate::local::tasks::{join_all, spawn};
+use crate::messages::delayed::walk::{Place, READ_AT_ONCE, Step};
+use crate::messages::retained::{ReadRetained, clear_retained, retain_nodes};
+use crate::policies::{DELETED, DELETING, SUSPENDED};
+use crate::queues::Queues;
+use crate::queues::operations::erase_queues;
+use crate::records::{RecordStore, accounts, replication};
 use bifro_access::accounts::Key;
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{Record, SETTINGS, bans};
+use bifro_access::lock;
 use bifro_api_types::clients::ClientName;
 use bifro_api_types::tenants::TenantDeletion;
 use bifro_api_types::{Problem, Unanswered};
-use bifro_broker::AdminCommand;
 use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionOp, SessionOutcome};
 use bifro_core::client::ClientInfo;
-use bifro_core::timing::api::{LONG_CALL_TIMEOUT, SHARD_TIMEOUT, WORK_TIMEOUT};
+use bifro_core::timing::api::{LONG_CALL_TIMEOUT, WORK_TIMEOUT};
+use bifro_events::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -47,10 +53,20 @@ const RANGES_AT_ONCE: usize = 8;
 /// The value of the mark. With it, a node of release 0.5 leaves the name suspended too.
 const KEEP_CLOSED: &str = "keep_closed";
 
-calls! { EraseSessions = "erase_sessions", ReadMark = "read_deletion_mark" }
+calls! { RecordStore: EraseSessions = "erase_sessions", ReadMark = "read_deletion_mark" }
 
 /// The deletions that this node works on.
-pub(super) type Deletions = Mutex<HashMap<String, watch::Receiver<TenantDeletion>>>;
+pub struct Deletions {
+    pub(super) store: Arc<RecordStore>,
+    queues: Arc<Queues>,
+    running: Mutex<HashMap<String, watch::Receiver<TenantDeletion>>>,
+}
+
+impl Deletions {
+    pub(crate) fn new(queues: &Arc<Queues>) -> Self {
+        Self { store: queues.store.clone(), queues: queues.clone(), running: Mutex::default() }
+    }
+}
 
 fn mark_of(tenant: &str) -> String {
     format!("{SETTINGS}{tenant}/{DELETING}")
@@ -61,12 +77,6 @@ pub(crate) fn closure_of(tenant: &str) -> [String; 2] {
     [SUSPENDED, DELETED].map(|key| format!("{SETTINGS}{tenant}/{key}"))
 }
 
-/// The refusal of a change to a deleted tenant.
-pub(crate) fn was_deleted(tenant: &str) -> Problem {
-    let detail = format!("the tenant {tenant:?} was deleted: create it again with `bifroctl tenants create`");
-    Problem::conflict(detail).at("tenant")
-}
-
 /// Asks a node for the version of a tenant's mark, if that mark is deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ReadMark(String);
@@ -75,15 +85,15 @@ impl Call for ReadMark {
     const IS_SERVED_EARLY: bool = true;
     type Answer = Option<u64>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Option<u64>, Problem> {
-        Ok(control.directory.deleted_at(&mark_of(&self.0)))
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<Option<u64>> {
+        Ok(store.directory.deleted_at(&mark_of(&self.0)))
     }
 }
 
 /// Whose data is erased, and for how long.
-pub(super) struct Erasure<'a> {
-    control: &'a Arc<Control>,
-    pub(super) tenant: &'a str,
+struct Erasure<'a> {
+    store: &'a Arc<RecordStore>,
+    tenant: &'a str,
     /// Only the sessions of this deleted user.
     user: Option<&'a str>,
     /// The version of the mark when this began.
@@ -92,11 +102,11 @@ pub(super) struct Erasure<'a> {
 
 impl Erasure<'_> {
     /// Whether the name is still without a new owner.
-    pub(super) async fn goes_on(&self) -> Result<bool, Problem> {
+    async fn goes_on(&self) -> Answer<bool> {
         if let Some(user) = self.user {
-            return Ok(self.control.accounts.snapshot().user(self.tenant, user).is_none());
+            return Ok(self.store.accounts.snapshot().user(self.tenant, user).is_none());
         }
-        let Answers { answers, unanswered } = self.control.call_all(ReadMark(self.tenant.to_owned())).await;
+        let Answers { answers, unanswered } = self.store.peers.call_all(ReadMark(self.tenant.to_owned())).await;
         let is_over = answers.iter().any(|(_, deleted_at)| deleted_at.is_some_and(|at| at > self.mark));
         match unanswered.first() {
             Some(silent) if !is_over && unanswered.len() >= answers.len() => Err(Problem::unavailable(&silent.reason)),
@@ -106,12 +116,12 @@ impl Erasure<'_> {
 }
 
 /// Ends the sessions of a deleted user, so that a later user of that name does not get them.
-pub(super) async fn erase_user(control: &Arc<Control>, tenant: String, user: String) -> Option<Unanswered> {
-    let (control, mut last) = (control.clone(), Problem::unavailable("it is under way"));
+pub(crate) async fn erase_user(store: &Arc<RecordStore>, tenant: String, user: String) -> Option<Unanswered> {
+    let (store, mut last) = (store.clone(), Problem::unavailable("it is under way"));
     let (report, mut problems) = tokio::sync::mpsc::unbounded_channel();
     spawn(async move {
         while let Err(problem) =
-            erase_sessions(&Erasure { control: &control, tenant: &tenant, user: Some(&user), mark: 0 }).await
+            erase_sessions(&Erasure { store: &store, tenant: &tenant, user: Some(&user), mark: 0 }).await
         {
             _ = report.send(problem);
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -130,54 +140,56 @@ pub(super) async fn erase_user(control: &Arc<Control>, tenant: String, user: Str
 }
 
 /// Begins a deletion or goes on with it, and waits for a while.
-pub(super) async fn delete(control: &Arc<Control>, tenant: String) -> Result<TenantDeletion, Problem> {
-    if !control.local.policies.is_deleting(&tenant) {
-        replication::write(control, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
+pub(crate) async fn delete(deletions: &Arc<Deletions>, tenant: String) -> Answer<TenantDeletion> {
+    if !deletions.store.local.policies.is_deleting(&tenant) {
+        replication::write(&deletions.store, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
     }
-    let mut progress = resume(control, tenant);
+    let mut progress = resume(deletions, tenant);
     let _ = tokio::time::timeout(WORK_TIMEOUT, progress.wait_for(|progress| progress.done)).await;
     Ok(progress.borrow().clone())
 }
 
 /// Goes on with the deletions that were under way when this node stopped.
-pub(super) fn start(control: &Arc<Control>) {
-    let names = control.local.policies.names(|_| true);
+pub(crate) fn start(deletions: &Arc<Deletions>) {
+    let names = deletions.store.local.policies.names(|_| true);
     names
         .into_iter()
-        .filter(|name| control.local.policies.is_deleting(name))
-        .for_each(|name| drop(resume(control, name)));
+        .filter(|name| deletions.store.local.policies.is_deleting(name))
+        .for_each(|name| drop(resume(deletions, name)));
 }
 
-fn resume(control: &Arc<Control>, tenant: String) -> watch::Receiver<TenantDeletion> {
-    let mut deletions = lock(&control.deletions);
+fn resume(deletions: &Arc<Deletions>, tenant: String) -> watch::Receiver<TenantDeletion> {
+    let mut running = lock(&deletions.running);
     let begin = |tenant: &String| {
-        let (control, tenant, (report, progress)) =
-            (control.clone(), tenant.clone(), watch::channel(TenantDeletion::default()));
-        let mark = control.directory.version_of(&mark_of(&tenant));
+        let (deletions, tenant, (report, progress)) =
+            (deletions.clone(), tenant.clone(), watch::channel(TenantDeletion::default()));
+        let mark = deletions.store.directory.version_of(&mark_of(&tenant));
         spawn(async move {
             let unanswered = loop {
-                match erase(&Erasure { control: &control, tenant: &tenant, user: None, mark }).await {
+                match erase(&deletions.queues, &Erasure { store: &deletions.store, tenant: &tenant, user: None, mark })
+                    .await
+                {
                     Ok(unanswered) => break unanswered,
                     Err(problem) => report.send_modify(|progress| progress.waiting_for = Some(problem.detail)),
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
             };
-            lock(&control.deletions).remove(&tenant);
+            lock(&deletions.running).remove(&tenant);
             report.send_replace(TenantDeletion { done: true, waiting_for: None, unanswered });
         });
         progress
     };
-    deletions.entry(tenant).or_insert_with_key(begin).clone()
+    running.entry(tenant).or_insert_with_key(begin).clone()
 }
 
-async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
-    let &Erasure { control, tenant, .. } = erasure;
+async fn erase(queues: &Arc<Queues>, erasure: &Erasure<'_>) -> Answer<Vec<Unanswered>> {
+    let &Erasure { store, tenant, .. } = erasure;
     // What the last clients have sent may still be on its way, so the last pass must be a second one that finds
     // nothing.
     for pass in 0.. {
-        let delayed = erase_delayed(control, erasure).await?;
-        let erased = delayed + erase_sessions(erasure).await? + erase_retained(control, erasure).await?;
-        let queued = if erasure.goes_on().await? { erase_queues(control, tenant).await? } else { 0 };
+        let delayed = erase_delayed(&store.peers, erasure).await?;
+        let erased = delayed + erase_sessions(erasure).await? + erase_retained(&store.peers, erasure).await?;
+        let queued = if erasure.goes_on().await? { erase_queues(queues, tenant).await? } else { 0 };
         if erased + queued == 0 && pass > 0 {
             break;
         }
@@ -185,13 +197,13 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
     }
     // Both are made before the question, so that they cannot hit what a new owner writes after it.
     let now = clock::now();
-    let gone = control.accounts.snapshot().stamp(Key::Gone(tenant), &true, now);
+    let gone = store.accounts.snapshot().stamp(Key::Gone(tenant), &true, now);
     // A revoked key is never forgotten.
-    let keys = control.directory.keys(|keys| keys.ids_of(tenant));
+    let keys = store.directory.keys(|keys| keys.ids_of(tenant));
     let mut records: Vec<_> = keys.iter().map(|id| Record::new(StoredKey::record(id), &(), None)).collect();
-    records.extend(StoredKey::end_logins(&control.directory, now, |login| login.tenant.as_deref() == Some(tenant)));
+    records.extend(StoredKey::end_logins(&store.directory, now, |login| login.tenant.as_deref() == Some(tenant)));
     for prefix in [bans::RECORDS, SETTINGS].map(|kind| format!("{kind}{tenant}/")) {
-        control
+        store
             .directory
             .read(&prefix, "", |all| records.extend(all.map(|record| Record::deletion(record.key.clone(), now))));
     }
@@ -199,18 +211,18 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
     records.retain(|record| !closure.contains(&record.key));
     // It must be in force before the mark goes.
     records.splice(..0, closure.map(|key| Record::new(key, &true, None)));
-    replication::stamp(control, &mut records, clock::now())?;
+    replication::stamp(store, &mut records, clock::now())?;
     if !erasure.goes_on().await? {
         return Ok(Vec::new());
     }
-    accounts::write(control, vec![gone]).await?;
-    replication::send(control, records).await
+    accounts::write(store, vec![gone]).await?;
+    replication::send(&store.peers, records).await
 }
 
-async fn erase_sessions(erasure: &Erasure<'_>) -> Result<usize, Problem> {
-    let (control, tenant, user) = (erasure.control, erasure.tenant.to_owned(), erasure.user.map(str::to_owned));
+async fn erase_sessions(erasure: &Erasure<'_>) -> Answer<usize> {
+    let (store, tenant, user) = (erasure.store, erasure.tenant.to_owned(), erasure.user.map(str::to_owned));
     // A range without sessions may still keep wills.
-    let (layout, mut erased) = (walk::read_layout_from(control, 0).await, 0);
+    let (layout, mut erased) = (walk::read_layout_from(&store.peers, 0).await, 0);
     let ranges = layout.parts.iter().filter(|(part, _)| matches!(part, Part::Range { .. }));
     let pending: Option<Vec<_>> = ranges.map(|(&part, member)| Some((part, member.as_ref()?, 0))).collect();
     let mut pending = pending.ok_or_else(walk::no_leader)?;
@@ -220,7 +232,7 @@ async fn erase_sessions(erasure: &Erasure<'_>) -> Result<usize, Problem> {
         }
         let some = pending.split_off(pending.len().saturating_sub(RANGES_AT_ONCE));
         let call = |&(part, member, from)| {
-            control.call(member, EraseSessions { tenant: tenant.clone(), user: user.clone(), part, from })
+            store.peers.call(member, EraseSessions { tenant: tenant.clone(), user: user.clone(), part, from })
         };
         for (answer, &(part, member, _)) in join_all(Vec::from_iter(some.iter().map(call))).await.into_iter().zip(&some)
         {
@@ -256,18 +268,18 @@ impl Call for EraseSessions {
     /// Their number, and where the range goes on.
     type Answer = (usize, Option<u32>);
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<Self::Answer> {
         let scan =
             Scan { selection: Arc::new(self.clone()), from: self.from, limit: SLICE_WORK, lists_subscriptions: false };
-        let slice = scan_range(&control.local, self.part, scan).await?;
+        let slice = scan_range(&store.local, self.part, scan).await?;
         // The caller may have been frozen since it has asked.
-        if self.user.is_none() && !control.local.policies.is_deleting(&self.tenant) {
-            return Err(Problem::unavailable(format!("{} does not know of the deletion yet", control.local.node())));
+        if self.user.is_none() && !store.local.policies.is_deleting(&self.tenant) {
+            return Err(Problem::unavailable(format!("{} does not know of the deletion yet", store.local.node())));
         }
         let erasing = slice.items.iter().map(|session| {
             let (client_id, user) = (session.client.client_id.to_string(), Some(session.client.user.to_string()));
-            let key = session_key(&control.local, &ClientName { tenant: self.tenant.clone(), client_id, user });
-            operate(&control.local, &key, &SessionOp::Erase)
+            let key = session_key(&store.local, &ClientName { tenant: self.tenant.clone(), client_id, user });
+            operate(&store.local, &key, &SessionOp::Erase)
         });
         for outcome in join_all(erasing.collect::<Vec<_>>()).await {
             if matches!(outcome?, SessionOutcome::Elsewhere) {
@@ -278,11 +290,34 @@ impl Call for EraseSessions {
     }
 }
 
-/// Drops what this node remembers of a tenant that was deleted.
-pub(super) async fn forget(control: &Control, tenant: &str) {
-    // A shard that does not answer in time still runs the command.
-    let _ = control.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::ResetTraffic(tenant.into(), reply)).await;
-    control.meter.forget(tenant);
-    lock(&control.history.changes).forget(tenant);
-    control.local.reporter.forget(tenant);
+/// Cancels all that a tenant has. Returns how many it has found.
+async fn erase_delayed(peers: &Peers, erasure: &Erasure<'_>) -> Answer<usize> {
+    let first = Step { tenant: erasure.tenant.to_owned(), limit: READ_AT_ONCE, cancels: true, ..Step::default() };
+    let (mut next, mut count) = (Some(Place::default()), 0);
+    while let Some(from) = next {
+        if !erasure.goes_on().await? {
+            return Ok(0);
+        }
+        let found = Step { from, ..first.clone() }.take(peers).await?;
+        (count, next) = (count + found.messages.len(), found.next);
+    }
+    Ok(count)
+}
+
+/// Clears all that any node has of a tenant. Returns how many messages it has found.
+async fn erase_retained(peers: &Peers, erasure: &Erasure<'_>) -> Answer<usize> {
+    let (tenant, mut count) = (erasure.tenant, 0);
+    for node in retain_nodes(peers)? {
+        let mut next = Some(String::new());
+        while let Some(from) = next {
+            let found;
+            (found, next) = peers.call(&node, ReadRetained::to_delete(tenant, None, from)).await?;
+            if !erasure.goes_on().await? {
+                return Ok(0);
+            }
+            clear_retained(&peers.local, "", tenant, &found).await?;
+            count += found.len();
+        }
+    }
+    Ok(count)
 }

@@ -1,11 +1,13 @@
 //! The figures of tenants, and of the whole cluster.
 
-use super::calls::Call;
-use super::local::Local;
-use super::{Control, usage};
+use super::usage;
+use crate::Answer;
+use crate::calls::Call;
+use crate::local::Local;
+use crate::records::RecordStore;
 use bifro_access::accounts::Accounts;
+use bifro_api_types::Unanswered;
 use bifro_api_types::tenants::{Figures, Totals};
-use bifro_api_types::{Problem, Unanswered};
 use bifro_broker::TenantPolicy;
 use bifro_core::metrics::{ShardMetrics, TenantTraffic};
 use bifro_core::settings::{QuotaScope, Resource};
@@ -13,25 +15,25 @@ use bifro_core::tenant::TenantCtx;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-calls! { Count = "count" }
+calls! { RecordStore: Count = "count" }
 
 /// Asks a node for its figures, and for those of some tenants.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Count {
-    pub(super) tenants: Vec<String>,
+pub(crate) struct Count {
+    pub(crate) tenants: Vec<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Counted {
-    pub(super) all: Figures,
-    pub(super) totals: Totals,
+pub(crate) struct Counted {
+    pub(crate) all: Figures,
+    pub(crate) totals: Totals,
     /// In the order of [`Count::tenants`].
-    pub(super) tenants: Vec<Figures>,
+    pub(crate) tenants: Vec<Figures>,
 }
 
 impl Counted {
     /// The figures of the one tenant that was asked for; else those of all, with the totals that no tenant may see.
-    pub(super) fn in_scope(mut self) -> (Figures, Option<Totals>) {
+    pub(crate) fn in_scope(mut self) -> (Figures, Option<Totals>) {
         self.tenants.pop().map_or((self.all, Some(self.totals)), |own| (own, None))
     }
 }
@@ -39,8 +41,8 @@ impl Counted {
 impl Call for Count {
     type Answer = Counted;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Counted, Problem> {
-        let sum = |read: fn(&ShardMetrics) -> u64| control.state().metrics.iter().map(|shard| read(shard)).sum();
+    async fn run(self, store: &Arc<RecordStore>) -> Answer<Counted> {
+        let sum = |read: fn(&ShardMetrics) -> u64| store.local.state.metrics.iter().map(|shard| read(shard)).sum();
         let totals = Totals {
             nodes: 1,
             queued: sum(|shard| shard.inbox_messages.read()),
@@ -49,38 +51,38 @@ impl Call for Count {
             connects: sum(|shard| shard.connects_accepted.read()),
             connects_refused: sum(|shard| shard.connects_refused.read()),
             memory_bytes: sum(|shard| shard.memory_used_bytes.read()),
-            uptime_s: control.local.uptime().as_secs(),
+            uptime_s: store.local.uptime().as_secs(),
         };
-        let all = control
+        let all = store
             .local
             .registry
             .all()
             .iter()
-            .map(|tenant| of_tenant(&control.local, tenant))
+            .map(|tenant| of_tenant(&store.local, tenant))
             .fold(Figures::default(), Figures::plus);
         Ok(Counted {
             all,
             totals,
-            tenants: self.tenants.iter().map(|name| of_name(&control.local, &control.accounts, name)).collect(),
+            tenants: self.tenants.iter().map(|name| of_name(&store.local, &store.accounts, name)).collect(),
         })
     }
 }
 
 /// The figures of a tenant on this node, with the traffic before its last start.
-pub(super) fn of_name(local: &Local, accounts: &Accounts, name: &str) -> Figures {
+pub(crate) fn of_name(local: &Local, accounts: &Accounts, name: &str) -> Figures {
     let running = local.registry.find(name).map(|tenant| of_tenant(local, &tenant));
     usage::with_earlier(local, accounts, name, running.unwrap_or_default())
 }
 
 /// The keys of a tenant's quotas against which the use of all nodes counts together.
-pub(super) fn summed_quotas(local: &Local, tenant: &str) -> Vec<String> {
+pub(crate) fn summed_quotas(local: &Local, tenant: &str) -> Vec<String> {
     let is_of_cluster = local.policies.policy(tenant).0.quota_scope == QuotaScope::Cluster;
     let summed = Resource::ALL.iter().filter(|resource| is_of_cluster && !resource.is_on_every_node());
     summed.map(|resource| format!("quota.{}", resource.key())).collect()
 }
 
 /// The figures of a tenant in this process.
-pub(super) fn of_tenant(local: &Local, tenant: &TenantCtx) -> Figures {
+pub(crate) fn of_tenant(local: &Local, tenant: &TenantCtx) -> Figures {
     let (used, shards) = (|resource| tenant.quota.used(resource), local.registry.traffic(tenant.idx));
     let sum = |read: fn(&TenantTraffic) -> u64| shards.iter().map(|shard| read(shard)).sum();
     Figures {
@@ -99,9 +101,9 @@ pub(super) fn of_tenant(local: &Local, tenant: &TenantCtx) -> Figures {
 }
 
 /// The figures of all nodes together.
-pub async fn count(control: &Arc<Control>, tenants: Vec<String>) -> (Counted, Vec<Unanswered>) {
+pub(crate) async fn count(store: &RecordStore, tenants: Vec<String>) -> (Counted, Vec<Unanswered>) {
     let none = Counted { tenants: vec![Figures::default(); tenants.len()], ..Counted::default() };
-    let answers = control.call_all(Count { tenants: tenants.clone() }).await;
+    let answers = store.peers.call_all(Count { tenants: tenants.clone() }).await;
     let (answered, (nodes, unanswered)) = (answers.nodes(), answers.split());
     let join = |sum: Counted, node: Counted| Counted {
         all: sum.all.join(node.all),
@@ -112,6 +114,6 @@ pub async fn count(control: &Arc<Control>, tenants: Vec<String>) -> (Counted, Ve
     sum.tenants
         .iter_mut()
         .zip(&tenants)
-        .for_each(|(sum, name)| *sum = usage::with_absent(&control.accounts, name, *sum, &answered));
+        .for_each(|(sum, name)| *sum = usage::with_absent(&store.accounts, name, *sum, &answered));
     (sum, unanswered)
 }

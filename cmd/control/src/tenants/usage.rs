@@ -3,16 +3,19 @@
 //! Each node adds its figures to entries of its own, one for each tenant and day, and gives them to the other nodes. So
 //! no two nodes write the same entry, and the sum over all nodes only grows. The figures of a lost node stay.
 
-use super::accounts::{self, Merge};
-use super::calls::Call;
-use super::local::Local;
-use super::tasks::spawn;
-use super::{Control, clock, figures, lock};
+use super::figures;
+use crate::Answer;
+use crate::calls::Call;
+use crate::local::Local;
+use crate::local::tasks::spawn;
+use crate::records::accounts::{self, Merge};
+use crate::records::{Follower, RecordStore};
 use bifro_access::accounts::{AccountEntry, Accounts, Key, Snapshot, day_of};
-use bifro_api_types::Problem;
+use bifro_access::lock;
 use bifro_api_types::tenants::Figures;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::{TenantCtx, TenantName};
+use bifro_events::clock;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -28,13 +31,13 @@ const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Tenants that are saved at once.
 const SAVED_AT_ONCE: usize = 2_000;
 
-calls! { SaveUsage = "save_usage" }
+calls! { Meter: SaveUsage = "save_usage" }
 
 /// Messages received and sent, and bytes received and sent.
-pub(super) type Traffic = [u64; 4];
+pub(crate) type Traffic = [u64; 4];
 
 /// The entry of a day: its traffic, then the seconds of connections, and of stored bytes.
-pub type DayUsage = [u64; 6];
+pub(crate) type DayUsage = [u64; 6];
 
 /// The entry with all traffic that a node has counted for a tenant.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -45,7 +48,7 @@ struct Total {
     counted: Traffic,
 }
 
-pub fn sum<const N: usize>(one: [u64; N], other: [u64; N]) -> [u64; N] {
+pub(crate) fn sum<const N: usize>(one: [u64; N], other: [u64; N]) -> [u64; N] {
     std::array::from_fn(|at| one[at].saturating_add(other[at]))
 }
 
@@ -61,15 +64,21 @@ struct Sampled {
     saved_at: Option<Instant>,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Meter {
+/// Measures what the tenants use on this node.
+pub(crate) struct Meter {
+    local: Arc<Local>,
+    store: Arc<RecordStore>,
     sampled: Mutex<HashMap<TenantName, Sampled>>,
-    /// Held while figures are saved.
-    pub(super) saving: tokio::sync::Mutex<()>,
 }
 
 impl Meter {
-    pub(super) fn forget(&self, tenant: &str) {
+    pub(crate) fn new(store: &Arc<RecordStore>) -> Self {
+        Self { local: store.local.clone(), store: store.clone(), sampled: Mutex::default() }
+    }
+}
+
+impl Follower for Meter {
+    fn forget(&self, tenant: &str) {
         lock(&self.sampled).remove(tenant);
     }
 }
@@ -87,13 +96,13 @@ fn with_traffic(figures: Figures, [messages_received, messages_sent, bytes_recei
 }
 
 /// Adds the traffic of this node's earlier processes to the figures of the running one.
-pub(super) fn with_earlier(local: &Local, accounts: &Accounts, tenant: &str, figures: Figures) -> Figures {
+pub(crate) fn with_earlier(local: &Local, accounts: &Accounts, tenant: &str, figures: Figures) -> Figures {
     let (saved, new) = unsaved(local, &accounts.snapshot(), tenant, traffic_of(&figures));
     with_traffic(figures, sum(saved, new))
 }
 
 /// Adds the traffic of the nodes that have not `answered`.
-pub(super) fn with_absent(accounts: &Accounts, tenant: &str, figures: Figures, answered: &[String]) -> Figures {
+pub(crate) fn with_absent(accounts: &Accounts, tenant: &str, figures: Figures, answered: &[String]) -> Figures {
     let (snapshot, prefix) = (accounts.snapshot(), Key::Total { tenant, node: "" }.text());
     let absent =
         snapshot.below(&prefix, "").filter(|entry| !answered.iter().any(|node| *node == entry.text()[prefix.len()..]));
@@ -111,7 +120,7 @@ fn lifetime_of(snapshot: &Snapshot, tenant: &str) -> String {
 }
 
 /// In a backup, the key of a figure ends with the lifetime in which it was counted.
-pub(super) fn key_in_backup(snapshot: &Snapshot, entry: &AccountEntry) -> String {
+pub(crate) fn key_in_backup(snapshot: &Snapshot, entry: &AccountEntry) -> String {
     match entry.key() {
         Some(Key::Total { tenant, node } | Key::Usage { tenant, node, .. }) if !node.contains('@') => {
             entry.text().to_owned() + &lifetime_of(snapshot, tenant)
@@ -122,7 +131,7 @@ pub(super) fn key_in_backup(snapshot: &Snapshot, entry: &AccountEntry) -> String
 
 /// The entry that restores a figure. One of another lifetime keeps its key, and so adds up like that of a lost node.
 /// A figure that the cluster has stays, so it neither falls nor counts twice.
-pub(super) fn restored(snapshot: &Snapshot, key: Key<'_>, value: &Value) -> Option<AccountEntry> {
+pub(crate) fn restored(snapshot: &Snapshot, key: Key<'_>, value: &Value) -> Option<AccountEntry> {
     let text = key.text();
     let text = text.strip_suffix(&lifetime_of(snapshot, key.tenant())).unwrap_or(&text);
     let key = Key::parse(text).filter(|_| snapshot.entry(text).is_none())?;
@@ -133,12 +142,12 @@ pub(super) fn restored(snapshot: &Snapshot, key: Key<'_>, value: &Value) -> Opti
     })
 }
 
-fn sample(control: &Control, elapsed: Duration) {
+fn sample(meter: &Meter, elapsed: Duration) {
     // Every retain node has all retained messages, so only the first one counts them.
-    let first = control.peers.members().0.into_iter().find(|member| member.keeps_retained);
+    let first = meter.store.peers.members().0.into_iter().find(|member| member.keeps_retained);
     let counts_retained = first.is_some_and(|member| member.remote.is_none());
-    let sampled = &mut *lock(&control.meter.sampled);
-    for TenantCtx { name, quota, .. } in control.local.registry.all().iter().map(Arc::as_ref) {
+    let sampled = &mut *lock(&meter.sampled);
+    for TenantCtx { name, quota, .. } in meter.local.registry.all().iter().map(Arc::as_ref) {
         let stored =
             if counts_retained { quota.stored_bytes() } else { quota.used(Resource::TotalPersistentSessionSpaceBytes) };
         let connections = quota.used(Resource::TotalConnections);
@@ -158,15 +167,15 @@ fn take_seconds(ms: &mut u128) -> u64 {
 }
 
 /// Adds what the tenants have used since their last save to `day`.
-async fn save(control: &Arc<Control>, tenants: &[Arc<TenantCtx>], day: u32) {
-    let (node, process) = (&control.local.node().to_string(), control.local.nonce());
+async fn save(meter: &Meter, tenants: &[Arc<TenantCtx>], day: u32) {
+    let (node, process) = (&meter.local.node().to_string(), meter.local.nonce());
     for tenants in tenants.chunks(SAVED_AT_ONCE) {
-        let saving = control.meter.saving.lock().await;
-        let (snapshot, now, mut entries) = (control.accounts.snapshot(), clock::now(), Vec::new());
-        for of in tenants.iter().filter(|tenant| !control.local.policies.is_deleting(&tenant.name)) {
-            let (tenant, counted) = (&*of.name, traffic_of(&figures::of_tenant(&control.local, of)));
-            let (saved, new @ [a, b, c, d]) = unsaved(&control.local, &snapshot, tenant, counted);
-            let sampled = &mut *lock(&control.meter.sampled);
+        let saving = meter.store.saving_usage.lock().await;
+        let (snapshot, now, mut entries) = (meter.store.accounts.snapshot(), clock::now(), Vec::new());
+        for of in tenants.iter().filter(|tenant| !meter.local.policies.is_deleting(&tenant.name)) {
+            let (tenant, counted) = (&*of.name, traffic_of(&figures::of_tenant(&meter.local, of)));
+            let (saved, new @ [a, b, c, d]) = unsaved(&meter.local, &snapshot, tenant, counted);
+            let sampled = &mut *lock(&meter.sampled);
             let own = sampled.entry(of.name.clone()).or_default();
             own.saved_at = Some(Instant::now());
             let used = [a, b, c, d, take_seconds(&mut own.connection_ms), take_seconds(&mut own.stored_byte_ms)];
@@ -185,49 +194,51 @@ async fn save(control: &Arc<Control>, tenants: &[Arc<TenantCtx>], day: u32) {
         }
         if !entries.is_empty() {
             // The own disk comes first, so that the next process never goes on from a lower figure than others have.
-            let _ = Merge(entries.clone()).run(control).await;
+            let _ = Merge(entries.clone()).run(&meter.store).await;
             drop(saving);
-            accounts::spread(control, &entries).await;
+            accounts::spread(&meter.store.peers, &entries).await;
         }
     }
 }
 
 /// Saves the figures of all tenants.
-pub(super) async fn save_all(control: &Arc<Control>) {
-    save(control, &control.local.registry.all(), day_of(clock::now())).await;
+pub(crate) async fn save_all(meter: &Meter) {
+    save(meter, &meter.local.registry.all(), day_of(clock::now())).await;
 }
 
 /// Has a node save the figures of one tenant, or of all.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SaveUsage(pub Option<String>);
+pub(crate) struct SaveUsage(pub(crate) Option<String>);
 
 impl Call for SaveUsage {
     const TIMEOUT: Duration = Duration::from_secs(8);
     type Answer = ();
 
-    async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
-        let registry = &control.local.registry;
+    async fn run(self, meter: &Arc<Meter>) -> Answer<()> {
+        let registry = &meter.local.registry;
         let mut tenants = self.0.map_or_else(|| registry.all(), |name| Vec::from_iter(registry.find(&name)));
-        let saved_at = |tenant: &TenantCtx| lock(&control.meter.sampled).get(&tenant.name)?.saved_at;
+        let saved_at = |tenant: &TenantCtx| lock(&meter.sampled).get(&tenant.name)?.saved_at;
         tenants.retain(|tenant| saved_at(tenant).is_none_or(|at| at.elapsed() >= SAVE_INTERVAL_MIN));
-        save(control, &tenants, day_of(clock::now())).await;
+        save(meter, &tenants, day_of(clock::now())).await;
         Ok(())
     }
 }
 
 /// Runs as long as the node.
-pub(super) async fn measure(control: Arc<Control>) {
+pub(crate) async fn measure(meter: Arc<Meter>) {
     let (mut sampled_at, mut saved_at, mut day) = (Instant::now(), Instant::now(), day_of(clock::now()));
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
+        let elapsed = sampled_at.elapsed();
+        sampled_at += elapsed;
         // A frozen node has served nobody.
-        sample(&control, std::mem::replace(&mut sampled_at, Instant::now()).elapsed().min(2 * SAMPLE_INTERVAL));
+        sample(&meter, elapsed.min(2 * SAMPLE_INTERVAL));
         let ended = std::mem::replace(&mut day, day_of(clock::now()));
         if ended != day || saved_at.elapsed() >= SAVE_INTERVAL {
             saved_at = Instant::now();
-            let control = control.clone();
+            let meter = meter.clone();
             // Apart, because it waits for other nodes.
-            spawn(async move { save(&control, &control.local.registry.all(), ended).await });
+            spawn(async move { save(&meter, &meter.local.registry.all(), ended).await });
         }
     }
 }

@@ -1,9 +1,9 @@
 //! What tenants have used, by day. Only saved figures are shown, so a figure never falls.
 
-use super::Answer;
-use crate::Control;
-use crate::api_keys::Permissions;
-use crate::usage::{DayUsage, SaveUsage, sum};
+use super::usage::{DayUsage, SaveUsage, sum};
+use crate::Answer;
+use crate::keys::Permissions;
+use crate::records::RecordStore;
 use bifro_access::accounts::{Key, Snapshot, USAGE_DAYS, day_of, sheet};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{LIMIT_MAX, Paged};
@@ -25,7 +25,7 @@ struct Selection {
 }
 
 impl Selection {
-    fn of(who: &Principal, query: UsageQuery) -> Result<Self, Problem> {
+    fn of(who: &Principal, query: UsageQuery) -> Answer<Self> {
         let day = |field, text: Option<String>| {
             let parsed = text.map(|text| format!("{text}T00:00:00Z").parse().map(day_of)).transpose();
             parsed.map_err(|_| Problem::invalid(field, "expected a day such as 2030-01-31"))
@@ -77,25 +77,24 @@ fn row(day: u32, tenant: &str, used: DayUsage) -> Usage {
 }
 
 pub async fn list_usage(
-    control: Arc<Control>,
+    store: Arc<RecordStore>,
     who: Principal,
     Paged(query, paging): Paged<UsageQuery>,
 ) -> Answer<Page<Usage>> {
     let selection = Selection::of(&who, query)?;
-    let (from, unanswered) = match control.cursors.read("usage", paging.cursor.as_deref())? {
+    let (from, unanswered) = match store.local.cursors.read("usage", paging.cursor.as_deref())? {
         Some(from) => (from, Vec::new()),
-        None => (selection.first.clone(), control.call_all(SaveUsage(selection.tenant.clone())).await.unanswered),
+        None => (selection.first.clone(), store.peers.call_all(SaveUsage(selection.tenant.clone())).await.unanswered),
     };
-    let (items, next) = selection.page(&control.accounts.snapshot(), &from, paging.limit());
-    Ok(Page { items, next_cursor: next.map(|next| control.cursors.write("usage", &next)), unanswered })
+    let (items, next) = selection.page(&store.accounts.snapshot(), &from, paging.limit());
+    Ok(Page { items, next_cursor: next.map(|next| store.local.cursors.write("usage", &next)), unanswered })
 }
 
 /// All selected rows, as CSV.
-pub async fn export_usage(control: Arc<Control>, who: Principal, query: UsageQuery) -> Answer<String> {
+pub async fn export_usage(store: Arc<RecordStore>, who: Principal, query: UsageQuery) -> Answer<String> {
     let selection = Selection::of(&who, query)?;
-    control.call_all(SaveUsage(selection.tenant.clone())).await;
-    let (snapshot, mut table, mut next) =
-        (control.accounts.snapshot(), HEADER.to_owned(), Some(selection.first.clone()));
+    store.peers.call_all(SaveUsage(selection.tenant.clone())).await;
+    let (snapshot, mut table, mut next) = (store.accounts.snapshot(), HEADER.to_owned(), Some(selection.first.clone()));
     while let Some(from) = next {
         let rows;
         (rows, next) = selection.page(&snapshot, &from, LIMIT_MAX);

@@ -1,10 +1,9 @@
 //! Asks `admin.authorization_url` whether a client may use a topic.
 
-use super::local::Local;
-use super::selector::address_of;
-use super::walk::RETRY_PAUSE;
-use super::webhooks::Webhooks;
+use super::Webhooks;
+use crate::calls::walk::RETRY_PAUSE;
 use crate::cells::Phase;
+use crate::local::Local;
 use bifro_access::auth::http_client::{CallError, CallQueue, body};
 use bifro_access::turns::FairTurns;
 use bifro_api_types::clients::Protocol;
@@ -13,6 +12,7 @@ use bifro_core::client::Client;
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::plugin::Action;
 use bifro_core::timing::api::SHARD_TIMEOUT;
+use bifro_events::selection::address_of;
 use bifro_mqtt::session::Question;
 use reqwest::{Method, Url};
 use serde::Deserialize;
@@ -43,7 +43,7 @@ impl TopicService for Asker {
 }
 
 /// Makes the shards ask, if there is a URL. Returns only when all of them do, so that no client is served without.
-pub(super) async fn start(webhooks: &Arc<Webhooks>) {
+pub(crate) async fn start(webhooks: &Arc<Webhooks>) {
     let Some(url) = webhooks.service.authorization_url.clone() else { return };
     let queue = CallQueue::new(FairTurns::new(REQUESTS_MAX), TIMEOUT);
     let authorizer = Authorizer { webhooks: webhooks.clone(), url, queue };

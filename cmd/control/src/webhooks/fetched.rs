@@ -3,10 +3,11 @@
 //! A wrong value costs only itself: its key keeps the value from before. The settings are saved, so that they also hold
 //! after a restart while the service is down.
 
-use super::enforcement::Enforcer;
-use super::tasks::spawn;
-use super::webhooks::Webhooks;
-use crate::tenants::{Overrides, flatten};
+use super::Webhooks;
+use crate::local::tasks::spawn;
+use crate::policies::{Overrides, flatten};
+use crate::records::RecordStore;
+use crate::records::enforcement::Enforcer;
 use arc_swap::ArcSwap;
 use bifro_access::auth::LoadError;
 use bifro_access::auth::http_client::body as read_body;
@@ -32,22 +33,23 @@ struct Answer {
 }
 
 #[derive(Debug)]
-pub(super) struct Fetched {
+pub(crate) struct Fetched {
     webhooks: Arc<Webhooks>,
+    enforcer: Arc<Enforcer>,
     url: Url,
-    pub(super) saved: Arc<Saved>,
+    pub(crate) saved: Arc<Saved>,
 }
 
 /// The settings in force, and their file.
 #[derive(Debug)]
-pub(super) struct Saved {
+pub(crate) struct Saved {
     current: ArcSwap<BTreeMap<String, Overrides>>,
     /// None on a node without a disk.
     journal: Option<Journal>,
 }
 
 impl Saved {
-    pub(super) fn open(data_dir: Option<&Path>) -> Result<Self, LoadError> {
+    pub(crate) fn open(data_dir: Option<&Path>) -> Result<Self, LoadError> {
         let mut current = BTreeMap::new();
         let take = |(tenant, overrides)| drop(current.insert(tenant, overrides));
         let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
@@ -67,21 +69,21 @@ impl Journaled for Saved {
 
 impl Fetched {
     /// Puts the saved settings in force. `None` if there is no URL.
-    pub(super) fn open(webhooks: &Arc<Webhooks>, data_dir: Option<&Path>) -> Result<Option<Self>, LoadError> {
+    pub(crate) fn open(webhooks: &Arc<Webhooks>, store: &RecordStore) -> Result<Option<Arc<Self>>, LoadError> {
         let Some(url) = webhooks.service.tenants_url.clone() else { return Ok(None) };
-        let saved = Arc::new(Saved::open(data_dir)?);
+        let saved = Arc::new(Saved::open(store.local.data_dir.as_deref())?);
         webhooks.local.policies.set_fetched(BTreeMap::clone(&saved.current.load()), &webhooks.local.registry);
-        Ok(Some(Self { webhooks: webhooks.clone(), url, saved }))
+        Ok(Some(Arc::new(Self { webhooks: webhooks.clone(), enforcer: store.enforcer.clone(), url, saved })))
     }
 
     /// Waits a moment for the first answer.
-    pub(super) async fn start(self, enforcer: Arc<Enforcer>) {
+    pub(crate) async fn start(self: &Arc<Self>) {
         let (fetched, first) = oneshot::channel();
-        spawn(self.follow(enforcer, fetched));
-        let _ = tokio::time::timeout(super::PATIENCE, first).await;
+        spawn(self.clone().follow(fetched));
+        let _ = tokio::time::timeout(crate::local::PATIENCE, first).await;
     }
 
-    async fn follow(self, enforcer: Arc<Enforcer>, fetched: oneshot::Sender<()>) {
+    async fn follow(self: Arc<Self>, fetched: oneshot::Sender<()>) {
         let (webhooks, mut fetched, mut last) = (self.webhooks.clone(), Some(fetched), Vec::new());
         loop {
             let body = match webhooks.service.send(Method::GET, &self.url, &webhooks.next_id(), "").await {
@@ -90,7 +92,13 @@ impl Fetched {
             };
             let applied = match body {
                 Ok(body) if body == last && self.saved.damage().is_none() => Ok(()),
-                Ok(body) => self.apply(&enforcer, &body).await.map(|()| last = body),
+                Ok(body) => {
+                    let applied = self.apply(&body).await;
+                    if applied.is_ok() {
+                        last = body;
+                    }
+                    applied
+                }
                 Err(error) => Err(error.to_string()),
             };
             if let Err(error) = applied {
@@ -106,7 +114,7 @@ impl Fetched {
     }
 
     /// Puts all that is right in force. Fails with the first thing that is not.
-    async fn apply(&self, enforcer: &Enforcer, body: &[u8]) -> Result<(), String> {
+    async fn apply(&self, body: &[u8]) -> Result<(), String> {
         let Answer { tenants } = serde_json::from_slice(body).map_err(|error| error.to_string())?;
         let (mut checked, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, table) in tenants {
@@ -120,9 +128,8 @@ impl Fetched {
         }
         if checked != *self.saved.current.load_full() || self.saved.damage().is_some() {
             let local = &self.webhooks.local;
-            enforcer
-                .announce_tenants(local.policies.set_fetched(checked.clone(), &local.registry).into_iter().collect())
-                .await;
+            let changed = local.policies.set_fetched(checked.clone(), &local.registry);
+            self.enforcer.announce_tenants(changed.into_iter().collect()).await;
             self.saved.current.store(Arc::new(checked));
             self.save().await;
         }

@@ -1,15 +1,18 @@
 //! Calls to a web service of the operator, and the events that go to it in batches.
 
-use super::clock;
-use super::local::Local;
-use super::streams::{Spec, Stamped, Streams, Tap};
-use super::tasks::spawn;
+pub(crate) mod authorization;
+pub(crate) mod fetched;
+
+use crate::local::Local;
+use crate::local::tasks::spawn;
+use crate::streams::{Spec, Stamped, Streams, Tap};
 use bifro_access::auth::LoadError;
 use bifro_access::auth::http_client::{CallError, Caller, parse_proxy, parse_url};
 use bifro_api_types::streams::StreamEvent;
 use bifro_connect::Signer;
 use bifro_core::config::AdminConfig;
 use bifro_core::event::EventKind;
+use bifro_events::clock;
 use reqwest::{Method, Response, Url};
 use serde_json::json;
 use std::path::Path;
@@ -29,17 +32,17 @@ const SECRET_FILE_BYTES_MAX: usize = 4_096;
 
 /// The web service.
 #[derive(Debug)]
-pub(super) struct Service {
+pub(crate) struct Service {
     caller: Caller,
     signer: Signer,
-    pub(super) authorization_url: Option<Url>,
+    pub(crate) authorization_url: Option<Url>,
     events_url: Option<Url>,
-    pub(super) tenants_url: Option<Url>,
+    pub(crate) tenants_url: Option<Url>,
 }
 
 impl Service {
     /// None if `[admin]` has no URL.
-    pub(super) fn load(config: &AdminConfig) -> Result<Option<Self>, LoadError> {
+    pub(crate) fn load(config: &AdminConfig) -> Result<Option<Self>, LoadError> {
         let url = |key, text: &str| (!text.is_empty()).then(|| parse_url(key, text)).transpose();
         let events_url = url("admin.events_url", &config.events_url)?;
         let tenants_url = url("admin.tenants_url", &config.tenants_url)?;
@@ -56,7 +59,7 @@ impl Service {
     }
 
     /// A repetition has the same `id`.
-    pub(super) async fn send(&self, method: Method, url: &Url, id: &str, body: &str) -> Result<Response, CallError> {
+    pub(crate) async fn send(&self, method: Method, url: &Url, id: &str, body: &str) -> Result<Response, CallError> {
         let time = (clock::now().0 / 1_000).to_string();
         let signature = self.signer.sign(id, &time, body.as_bytes());
         let request = |client: &reqwest::Client| {
@@ -80,32 +83,31 @@ fn load_signer(file: &str) -> Result<Signer, LoadError> {
 
 /// Sends events to the service.
 #[derive(Debug)]
-pub(super) struct Webhooks {
-    pub(super) local: Arc<Local>,
-    pub(super) service: Service,
-    pub(super) config: AdminConfig,
+pub(crate) struct Webhooks {
+    pub(crate) local: Arc<Local>,
+    pub(crate) service: Service,
+    pub(crate) config: AdminConfig,
     is_sending: AtomicBool,
     requests: AtomicU64,
 }
 
 impl Webhooks {
-    pub(super) fn new(local: Arc<Local>, service: Service, config: &AdminConfig) -> Self {
+    pub(crate) fn new(local: Arc<Local>, service: Service, config: &AdminConfig) -> Self {
         let (is_sending, requests) = Default::default();
         Self { local, service, config: config.clone(), is_sending, requests }
     }
 
-    pub(super) fn start(self: &Arc<Self>, streams: &Streams) {
+    pub(crate) fn start(self: &Arc<Self>, streams: &Streams) {
         if let Some(url) = self.service.events_url.clone() {
             let (tap, events) = streams.lasting_tap(Spec::Presence { tenant: None });
             let is_wanted = |kind: &EventKind| self.config.events.iter().any(|name| name == kind.name());
             let kinds = EventKind::ALL.iter().copied().filter(is_wanted).collect();
-            // A node starts once.
-            let _ = self.local.reporter.webhook.set((tap, kinds));
+            self.local.reporter.webhook.set((tap, kinds)).expect("a node starts once");
             spawn(self.clone().send_events(url, events));
         }
     }
 
-    pub(super) fn next_id(&self) -> String {
+    pub(crate) fn next_id(&self) -> String {
         format!("{:016x}-{}", self.local.nonce(), self.requests.fetch_add(1, Ordering::Relaxed))
     }
 
@@ -114,7 +116,7 @@ impl Webhooks {
     }
 
     /// Returns when no event waits.
-    pub(super) async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         let has_events = |tap: &Tap| !tap.is_empty() || self.is_sending.load(Ordering::Relaxed);
         while self.tap().is_some_and(has_events) {
             tokio::time::sleep(BATCH_DELAY / 10).await;

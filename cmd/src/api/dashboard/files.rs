@@ -4,7 +4,7 @@ use axum::extract::Path;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bifro_control::Control;
-use bifro_control::api_keys::hash;
+use bifro_control::keys::hash;
 use std::sync::LazyLock;
 
 /// The page may load and call its own origin, and nothing else. Trusted Types make the browser refuse to turn any
@@ -96,8 +96,11 @@ fn with_headers(content_type: &'static str, response: impl IntoResponse) -> Resp
 pub(crate) fn page(control: &Control, headers: &HeaderMap) -> Option<Response> {
     let accepted = headers.get(header::ACCEPT)?.to_str().ok()?;
     // The marks spare the page requests that are bound to fail.
-    let marks =
-        format!("data-has-keys=\"{}\" data-has-oidc=\"{}\"", control.api_keys.has_keys(), control.oidc.is_some());
+    let marks = format!(
+        "data-has-keys=\"{}\" data-has-oidc=\"{}\"",
+        control.api_keys.has_keys(),
+        control.api_keys.oidc.is_some()
+    );
     let page = || INDEX.replace("data-has-keys=\"\"", &marks);
     accepted.contains("text/html").then(|| with_headers("text/html; charset=utf-8", page()))
 }

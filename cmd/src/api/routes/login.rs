@@ -12,9 +12,10 @@ use bifro_access::directory::keys::StoredKey;
 use bifro_api_types::Problem;
 use bifro_api_types::keys::{Login, Principal, route};
 use bifro_api_types::request::{Nothing, Query};
-use bifro_control::identity_provider::Oidc;
-use bifro_control::operations::Answer;
-use bifro_control::{Control, replication};
+use bifro_control::Answer;
+use bifro_control::keys::ApiKeys;
+use bifro_control::keys::identity_provider::Oidc;
+use bifro_control::records::{RecordStore, replication};
 use bifro_events::clock;
 use ring::rand::{SystemRandom, generate};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ fn set_cookie(pair: &str, lifetime: Duration, request: &HeaderMap) -> (HeaderNam
 }
 
 async fn sign_in(
-    control: Arc<Control>,
+    keys: Arc<ApiKeys>,
     who: Principal,
     _: Query<Nothing>,
     Http { headers, .. }: Http,
@@ -42,20 +43,20 @@ async fn sign_in(
     let (id, key) = who.id.zip(presented(&headers)).ok_or_else(|| Problem::forbidden("signing in takes a key"))?;
     let random = generate::<[u8; 32]>(&SystemRandom::new())
         .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
-    let lifetime = control.oidc.as_ref().filter(|_| StoredKey::is_login(&id)).map_or(LIFETIME, Oidc::lifetime);
+    let lifetime = keys.oidc.as_ref().filter(|_| StoredKey::is_login(&id)).map_or(LIFETIME, Oidc::lifetime);
     let (token, expires_at) = (URL_SAFE_NO_PAD.encode(random.expose()), clock::now().after(lifetime));
     let cookie = set_cookie(&cookie::seal(&id, &key, &token, expires_at), lifetime, &headers);
     Ok(([cookie], Json(Login { token: Some(token), expires_at })).into_response())
 }
 
 async fn sign_out(
-    control: Arc<Control>,
+    store: Arc<RecordStore>,
     who: Principal,
     _: Query<Nothing>,
     Http { headers, .. }: Http,
 ) -> Answer<Response> {
     if let Some(id) = who.id.filter(|id| StoredKey::is_login(id)) {
-        replication::write(&control, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?;
+        replication::write(&store, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?;
     }
     let cookie = cookie::emptied(&headers).map(|pair| set_cookie(&pair, Duration::ZERO, &headers));
     Ok((AppendHeaders(cookie), Json(Login { token: None, expires_at: clock::now() })).into_response())

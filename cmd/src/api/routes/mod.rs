@@ -1,7 +1,6 @@
 //! Serves the routes that [`bifro_api_types`] declares: checks the key's role, decodes the request, and encodes the
 //! answer. [`table`] lists them.
 
-mod cluster;
 mod login;
 mod streams;
 mod table;
@@ -15,11 +14,12 @@ use axum::routing::{MethodFilter, MethodRouter, any, get, on};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query, Request as _};
 use bifro_api_types::{Access, Endpoint, OPENAPI, PREFIX, Problem};
-use bifro_control::Control;
-use bifro_control::api_keys::Permissions;
-use bifro_control::operations::Answer;
-use bifro_control::queues::Arrival;
+use bifro_control::keys::Permissions;
+use bifro_control::{Answer, Part};
+
+use bifro_control::queues::{Arrival, Queues};
 use futures_util::future::BoxFuture;
+use serde::Serialize;
 use std::sync::Arc;
 use table::routes;
 
@@ -27,7 +27,7 @@ use table::routes;
 type Route = (&'static str, MethodRouter<Arc<Api>>);
 
 /// Decodes a query and a body, and begins to answer.
-type Handler = dyn Fn(Arc<Control>, Principal, &str, &[u8], Http) -> Answer<Responding> + Send + Sync;
+type Handler = dyn Fn(Principal, &str, &[u8], Http) -> Answer<Responding> + Send + Sync;
 type Responding = BoxFuture<'static, Answer<Response>>;
 
 /// What a handler may need of HTTP itself.
@@ -69,26 +69,29 @@ impl<T> Shape for Paged<T> {
     }
 }
 
-/// Serves a route with an operation that takes its input and returns its answer.
-fn serve<E, I: 'static, F>(route: E, handler: fn(Arc<Control>, Principal, I) -> F) -> Route
+/// Serves a route with an operation. That takes the one part of the control plane that it needs, and its input.
+fn serve<E, P: Part, I: 'static, F>(route: E, operation: fn(Arc<P>, Principal, I) -> F) -> Route
 where
     E: Endpoint<Request: Shape<Input = I>>,
     F: Future<Output = Answer<E::Answer>> + Send + 'static,
 {
-    serve_raw(route, move |control, who, request, _| async move {
-        json(serde_json::to_vec(&handler(control, who, request.input()).await?))
-    })
+    serve_raw(route, move |part, who, request: E::Request, _| as_json(Box::pin(operation(part, who, request.input()))))
 }
 
 /// As [`serve`], for a route that changes a queue.
-fn serve_change<E, I: 'static, F>(route: E, handler: fn(Arc<Control>, Principal, Arrival, I) -> F) -> Route
+fn serve_change<E, I: 'static, F>(route: E, operation: fn(Arc<Queues>, Principal, Arrival, I) -> F) -> Route
 where
     E: Endpoint<Request: Shape<Input = I>>,
     F: Future<Output = Answer<E::Answer>> + Send + 'static,
 {
-    serve_raw(route, move |control, who, request, Http { arrival, .. }| async move {
-        json(serde_json::to_vec(&handler(control, who, arrival.expect("the guard adds it"), request.input()).await?))
+    serve_raw(route, move |queues, who, request: E::Request, Http { arrival, .. }| {
+        as_json(Box::pin(operation(queues, who, arrival.expect("the guard adds it"), request.input())))
     })
+}
+
+/// It is compiled once for each type of answer, and not for each route.
+async fn as_json<A: Serialize>(answer: BoxFuture<'static, Answer<A>>) -> Answer<Response> {
+    json(serde_json::to_vec(&answer.await?))
 }
 
 fn json(body: serde_json::Result<Vec<u8>>) -> Answer<Response> {
@@ -97,13 +100,13 @@ fn json(body: serde_json::Result<Vec<u8>>) -> Answer<Response> {
 }
 
 /// Serves a route with a handler that makes the response itself: a stream, or an answer with a cookie.
-fn serve_raw<E: Endpoint, H, F>(_: E, handler: H) -> Route
+fn serve_raw<E: Endpoint, P: Part, H, F>(_: E, handler: H) -> Route
 where
-    H: Fn(Arc<Control>, Principal, E::Request, Http) -> F + Send + Sync + 'static,
+    H: Fn(Arc<P>, Principal, E::Request, Http) -> F + Send + Sync + 'static,
     F: Future<Output = Answer<Response>> + Send + 'static,
 {
-    let handler: Arc<Handler> = Arc::new(move |control, who, query, body, http| {
-        Ok(Box::pin(handler(control, who, E::Request::decode(query, body)?, http)))
+    let handler: Arc<Handler> = Arc::new(move |who, query, body, http| {
+        Ok(Box::pin(handler(P::of(&http.api.control), who, E::Request::decode(query, body)?, http)))
     });
     (E::PATH, method_router(E::METHOD, E::ACCESS, handler))
 }
@@ -119,12 +122,11 @@ async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<H
     let (mut parts, body) = request.into_parts();
     let who: Principal = parts.extensions.remove().expect("the guard adds it");
     who.require(access)?;
-    // The guard has read the body, within its limit.
-    let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let body = axum::body::to_bytes(body, usize::MAX).await.expect("the guard has read the body into memory");
     let connection = parts.extensions.remove().expect("the server adds it");
-    let control = api.control.clone();
+
     let http = Http { api, headers: parts.headers, connection, arrival: parts.extensions.remove() };
-    handler(control, who, parts.uri.query().unwrap_or_default(), &body, http)?.await
+    handler(who, parts.uri.query().unwrap_or_default(), &body, http)?.await
 }
 
 /// All routes below [`PREFIX`].

@@ -8,12 +8,12 @@ use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Nothing, Query};
 use bifro_api_types::streams::{PresenceQuery, TailQuery, TraceQuery, route};
-use bifro_control::Control;
-use bifro_control::api_keys::Permissions;
-use bifro_control::operations::Answer;
-use bifro_control::operations::status::{INTERVAL, status};
-use bifro_control::selector::ANY_TOPIC;
-use bifro_control::streams::{Reader, Spec};
+use bifro_control::Answer;
+use bifro_control::cluster::status::{INTERVAL, status};
+use bifro_control::history::History;
+use bifro_control::keys::{ApiKeys, Permissions};
+use bifro_control::streams::{Reader, Spec, Streams};
+use bifro_events::selection::ANY_TOPIC;
 use bifro_mqtt::topic::check_filter;
 use futures_util::{StreamExt, stream};
 use std::sync::Arc;
@@ -32,39 +32,39 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn stream_presence(
-    control: Arc<Control>,
+    streams: Arc<Streams>,
     who: Principal,
     Query(query): Query<PresenceQuery>,
     http: Http,
 ) -> Answer<Response> {
-    respond(&control, Spec::Presence { tenant: who.scope(query.tenant)? }, who, http).await
+    respond(&streams, Spec::Presence { tenant: who.scope(query.tenant)? }, who, http).await
 }
 
 async fn stream_trace(
-    control: Arc<Control>,
+    streams: Arc<Streams>,
     who: Principal,
     Query(TraceQuery { tenant, client_id }): Query<TraceQuery>,
     http: Http,
 ) -> Answer<Response> {
     let spec = Spec::Trace { tenant: who.scope(tenant)?, client_id, with_unauthenticated: who.tenant.is_none() };
-    respond(&control, spec, who, http).await
+    respond(&streams, spec, who, http).await
 }
 
 async fn stream_tail(
-    control: Arc<Control>,
+    streams: Arc<Streams>,
     who: Principal,
     Query(TailQuery { tenant, filter }): Query<TailQuery>,
     http: Http,
 ) -> Answer<Response> {
     check_filter(&filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()))?;
-    respond(&control, Spec::Tail { tenant: who.tenant(tenant)?, filter }, who, http).await
+    respond(&streams, Spec::Tail { tenant: who.tenant(tenant)?, filter }, who, http).await
 }
 
 /// Answers with a stream of the cluster's events.
-async fn respond(control: &Arc<Control>, spec: Spec, who: Principal, http: Http) -> Answer<Response> {
+async fn respond(streams: &Arc<Streams>, spec: Spec, who: Principal, http: Http) -> Answer<Response> {
     let Http { connection, headers, .. } = http;
     let last_id = headers.get("last-event-id").filter(|id| !id.is_empty()).map(|id| id.to_str().unwrap_or_default());
-    let (first, reader) = Reader::open(control, spec, who, last_id).await?;
+    let (first, reader) = Reader::open(streams, spec, who, last_id).await?;
     // The server asks for more only when it could write, so a reader that has stalled runs into its deadline.
     let rest = stream::unfold(reader, move |reader| {
         connection.keep_streaming();
@@ -76,7 +76,9 @@ async fn respond(control: &Arc<Control>, spec: Spec, who: Principal, http: Http)
 
 /// An open stream, which counts against the limits of streams.
 struct Watcher {
-    control: Arc<Control>,
+    streams: Arc<Streams>,
+    history: Arc<History>,
+    api_keys: Arc<ApiKeys>,
     who: Principal,
     connection: Arc<Connection>,
     pause: Duration,
@@ -86,20 +88,21 @@ impl Watcher {
     async fn next_event(mut self) -> Option<(Result<String, !>, Self)> {
         self.connection.keep_streaming();
         tokio::time::sleep(std::mem::replace(&mut self.pause, INTERVAL)).await;
-        let json = serde_json::to_string(&status(&self.control, &self.who).await).expect("a status is JSON");
-        self.control.api_keys.still_admits(&self.who).then(|| (Ok(format!("event: status\ndata: {json}\n\n")), self))
+        let json = serde_json::to_string(&status(&self.history, &self.who).await).expect("a status is JSON");
+        self.api_keys.still_admits(&self.who).then(|| (Ok(format!("event: status\ndata: {json}\n\n")), self))
     }
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.control.streams.release_reader(&self.who);
+        self.streams.release_reader(&self.who);
     }
 }
 
-async fn stream_status(control: Arc<Control>, who: Principal, _: Query<Nothing>, http: Http) -> Answer<Response> {
-    control.streams.admit_reader(&who)?;
-    let watcher = Watcher { control, who, connection: http.connection, pause: Duration::ZERO };
+async fn stream_status(streams: Arc<Streams>, who: Principal, _: Query<Nothing>, http: Http) -> Answer<Response> {
+    streams.admit_reader(&who)?;
+    let (history, api_keys) = (http.api.control.history.clone(), http.api.control.api_keys.clone());
+    let watcher = Watcher { streams, history, api_keys, who, connection: http.connection, pause: Duration::ZERO };
     let events = stream::unfold(watcher, Watcher::next_event);
     Ok((EVENT_STREAM_HEADERS, Body::from_stream(events)).into_response())
 }

@@ -1,6 +1,6 @@
-//! The [operation](bifro_control::operations) that serves each route.
+//! The operation of the [control plane](bifro_control) that serves each route.
 
-use super::{Http, Route, cluster, json, login, serve, serve_change, serve_raw, streams};
+use super::{Http, Route, json, login, serve, serve_change, serve_raw, streams};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bifro_api_types as api;
@@ -8,17 +8,23 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::NewRequest;
 use bifro_api_types::request::{Body, Query};
 use bifro_api_types::usage::UsageQuery;
-use bifro_control::Control;
-use bifro_control::operations::{
-    Answer, backup, bans, blobs, clients, connectors, delayed, history, keys, messages, plans, queue_messages, queues,
-    refresh, request, restore, retained, rule_edits, rules, sessions, status, subscriptions, tenants, top, trial,
-    usage, users,
-};
+use bifro_control::Answer;
+use bifro_control::backup::{export, restore};
+use bifro_control::calls::Peers;
+use bifro_control::clients::{connections, sessions, subscriptions, top};
+use bifro_control::cluster::{listeners, operations as cluster, rebalance, status};
+use bifro_control::history::operations as history;
+use bifro_control::keys::operations as keys;
+use bifro_control::local::Local;
+use bifro_control::messages::{blobs, delayed, publish, request, retained};
+use bifro_control::queues::operations::{self as queues, connectors, messages as queue_messages};
+use bifro_control::records::RecordStore;
+use bifro_control::rights::{bans, refresh, rule_edits, rules, trial, users};
+use bifro_control::tenants::{operations as tenants, plans, usage_report};
 use std::sync::Arc;
 
 pub(super) fn routes() -> impl Iterator<Item = Route> {
-    let groups =
-        [of_clients, of_data, of_operators, of_tenants, of_queues, cluster::routes, login::routes, streams::routes];
+    let groups = [of_clients, of_data, of_operators, of_tenants, of_queues, of_cluster, login::routes, streams::routes];
     groups.into_iter().flat_map(|routes| routes())
 }
 
@@ -27,10 +33,10 @@ fn of_clients() -> Vec<Route> {
         serve(api::bans::route::ListBans, bans::list_bans),
         serve(api::bans::route::AddBan, bans::add_ban),
         serve(api::bans::route::RemoveBan, bans::remove_ban),
-        serve(api::clients::route::ListClients, clients::list_clients),
-        serve(api::clients::route::ShowClient, clients::show_client),
-        serve(api::clients::route::DisconnectClients, clients::disconnect_clients),
-        serve(api::clients::route::ListRefusals, clients::list_refusals),
+        serve(api::clients::route::ListClients, connections::list_clients),
+        serve(api::clients::route::ShowClient, connections::show_client),
+        serve(api::clients::route::DisconnectClients, connections::disconnect_clients),
+        serve(api::clients::route::ListRefusals, connections::list_refusals),
         serve(api::sessions::route::ListSessions, sessions::list_sessions),
         serve(api::sessions::route::ShowSession, sessions::show_session),
         serve(api::sessions::route::EndSession, sessions::end_session),
@@ -45,23 +51,21 @@ fn of_clients() -> Vec<Route> {
 
 fn of_data() -> Vec<Route> {
     vec![
-        serve(api::backup::route::ReadBackup, backup::read_backup),
-        serve(api::backup::route::ReadBlob, |control, _, query| blobs::read_blob(control.local.clone(), query)),
-        serve(api::backup::route::RecordBackup, backup::record_backup),
+        serve(api::backup::route::ReadBackup, export::read_backup),
+        serve(api::backup::route::ReadBlob, blobs::read_blob),
+        serve(api::backup::route::RecordBackup, export::record_backup),
         serve(api::backup::route::BeginRestore, restore::begin_restore),
         serve(api::backup::route::Restore, restore::restore),
         serve(api::delayed::route::ListDelayed, delayed::list_delayed),
         serve(api::delayed::route::CancelMatching, delayed::cancel_matching),
         serve(api::delayed::route::CancelDelayed, delayed::cancel_delayed),
-        serve(api::messages::route::Publish, messages::publish),
-        serve(api::messages::route::PublishBatch, messages::publish_batch),
+        serve(api::messages::route::Publish, publish::publish),
+        serve(api::messages::route::PublishBatch, publish::publish_batch),
         serve_raw(api::messages::route::SendRequest, send_request),
         serve(api::retained::route::ListRetained, retained::list_retained),
         serve(api::retained::route::DeleteMatching, retained::delete_matching),
         serve(api::retained::route::ReadRetained, retained::read_retained),
-        serve(api::retained::route::SetRetained, |control, who, new| {
-            retained::set_retained(control.local.clone(), who, new)
-        }),
+        serve(api::retained::route::SetRetained, retained::set_retained),
         serve(api::retained::route::DeleteRetained, retained::delete_retained),
     ]
 }
@@ -73,7 +77,7 @@ fn of_operators() -> Vec<Route> {
         serve(api::keys::route::ListKeys, keys::list_keys),
         serve(api::keys::route::AddKey, keys::add_key),
         serve(api::keys::route::RevokeKey, keys::revoke_key),
-        serve(api::keys::route::Whoami, |_, who, _| async { Ok(who) }),
+        serve(api::keys::route::Whoami, |_: Arc<Local>, who, _| async { Ok(who) }),
         serve(api::status::route::ShowStatus, status::show_status),
     ]
 }
@@ -99,14 +103,12 @@ fn of_tenants() -> Vec<Route> {
         serve(api::tenants::route::ResumeTenant, tenants::resume_tenant),
         serve(api::tenants::route::DeleteTenant, tenants::delete_tenant),
         serve(api::users::route::TryLogin, trial::try_login),
-        serve(api::usage::route::ListUsage, usage::list_usage),
+        serve(api::usage::route::ListUsage, usage_report::list_usage),
         serve_raw(api::usage::route::ExportUsage, export_usage),
         serve(api::users::route::ListUsers, users::list_users),
         serve(api::users::route::AddUser, users::add_user),
         serve(api::users::route::ImportUsers, users::import_users),
-        serve(api::users::route::ShowUser, |control, who, query| {
-            users::show_user(control.accounts.clone(), who, query)
-        }),
+        serve(api::users::route::ShowUser, users::show_user),
         serve(api::users::route::ChangeUser, users::change_user),
         serve(api::users::route::DeleteUser, users::delete_user),
     ]
@@ -132,20 +134,35 @@ fn of_queues() -> Vec<Route> {
     ]
 }
 
-/// Waiting requests have a limit of their own, so they take no turn from other routes.
-async fn send_request(
-    control: Arc<Control>,
-    who: Principal,
-    Body(new): Body<NewRequest>,
-    http: Http,
-) -> Answer<Response> {
-    let replied = request::send_request(&control, &who, new, |tenant, bytes, timeout| {
-        http.api.turns.await_reply(&http.connection, &control.local, tenant, bytes, timeout)
-    });
-    json(serde_json::to_vec(&replied.await?))
+fn of_cluster() -> Vec<Route> {
+    vec![
+        serve(api::cluster::route::ListNodes, cluster::list_nodes),
+        serve(api::cluster::route::DrainNode, cluster::drain_node),
+        serve(api::cluster::route::ReserveStop, cluster::reserve_stop),
+        serve(api::cluster::route::UndrainNode, cluster::undrain_node),
+        serve(api::cluster::route::RemoveNode, cluster::remove_node),
+        serve(api::cluster::route::StartRebalance, rebalance::start_rebalance),
+        serve(api::cluster::route::ShowRebalance, rebalance::show_rebalance),
+        serve(api::cluster::route::CancelRebalance, rebalance::cancel_rebalance),
+        serve(api::cluster::route::FinishUpgrade, cluster::finish_upgrade),
+        serve(api::ranges::route::ListRanges, cluster::list_ranges),
+        serve(api::ranges::route::LeadRange, cluster::lead_range),
+        serve(api::ranges::route::RecoverRange, cluster::recover_range),
+        serve(api::cluster::route::ListTraffic, cluster::list_traffic),
+        serve(api::cluster::route::DirectTraffic, cluster::direct_traffic),
+        serve(api::cluster::route::ListListeners, listeners::list_listeners),
+    ]
 }
 
-async fn export_usage(control: Arc<Control>, who: Principal, query: Query<UsageQuery>, _: Http) -> Answer<Response> {
-    let table = usage::export_usage(control, who, query.0).await?;
+/// Waiting requests have a limit of their own, so they take no turn from other routes.
+async fn send_request(peers: Arc<Peers>, who: Principal, Body(new): Body<NewRequest>, http: Http) -> Answer<Response> {
+    let Http { api, connection, .. } = &http;
+    let admit =
+        |tenant: &_, bytes, timeout| api.turns.await_reply(connection, &api.control.local, tenant, bytes, timeout);
+    json(serde_json::to_vec(&request::send_request(&peers, &api.control.api_keys, &who, new, &admit).await?))
+}
+
+async fn export_usage(store: Arc<RecordStore>, who: Principal, query: Query<UsageQuery>, _: Http) -> Answer<Response> {
+    let table = usage_report::export_usage(store, who, query.0).await?;
     Ok(([(header::CONTENT_TYPE, "text/csv; charset=utf-8")], table).into_response())
 }

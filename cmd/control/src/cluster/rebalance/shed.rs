@@ -1,9 +1,9 @@
 //! A node's part in a round of a rebalance: it closes the connections that it has too many.
 
-use crate::Control;
+use super::Rebalancer;
+use crate::Answer;
 use crate::calls::Call;
-use crate::shards::DISCONNECTED_PER_TURN;
-use bifro_api_types::Problem;
+use crate::local::shards::DISCONNECTED_PER_TURN;
 use bifro_broker::{ClientAction, Disconnection};
 use bifro_core::admin::{Scan, Selection};
 use bifro_core::client::{ClientInfo, Transport};
@@ -67,15 +67,15 @@ impl Call for Shed {
     const TIMEOUT: Duration = Duration::from_secs(8);
     type Answer = Shedding;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Shedding, Problem> {
-        let mut moves = control.rebalancer.moves.lock().await;
-        let connections = control.state().metrics.iter().map(|shard| shard.connections.read()).sum::<u64>();
+    async fn run(self, rebalancer: &Arc<Rebalancer>) -> Answer<Shedding> {
+        let mut moves = rebalancer.moves.lock().await;
+        let connections = rebalancer.local.state.metrics.iter().map(|shard| shard.connections.read()).sum::<u64>();
         let Some(keep) = self.keep else {
             *moves = Moves::default();
             return Ok(Shedding { connections, moved: Vec::new() });
         };
         self.moved.iter().for_each(|&client| _ = Arc::make_mut(&mut moves).entry(client).or_default());
-        let wanted = connections.saturating_sub(keep).min(control.rebalancer.per_round.min(ROUND_MAX)) as usize;
+        let wanted = connections.saturating_sub(keep).min(rebalancer.per_round.min(ROUND_MAX)) as usize;
         let how = Arc::new(Disconnection {
             reason: Reason::USE_ANOTHER_SERVER,
             detail: "this node has more clients than others: connect again".into(),
@@ -86,7 +86,7 @@ impl Call for Shed {
         // A load balancer sends many back to a full node. They go first, so that as few as possible are disturbed.
         for were_moved in [true, false] {
             let (selection, shards) =
-                (Arc::new(Movable { moves: moves.clone(), were_moved }), control.local.shards.all());
+                (Arc::new(Movable { moves: moves.clone(), were_moved }), rebalancer.local.shards.all());
             for shard in shards.clone() {
                 let sharers = if were_moved { 1 } else { shards.end - shard };
                 let (until, mut next) = (moved.len() + (wanted - moved.len()).div_ceil(sharers), Some(0));
@@ -94,14 +94,14 @@ impl Call for Shed {
                     let limit = DISCONNECTED_PER_TURN.min(until - moved.len());
                     let scan = Scan { selection: selection.clone(), from, limit, lists_subscriptions: false };
                     let slice =
-                        control.local.shards.clients(shard, scan, ClientAction::Disconnect(how.clone())).await?;
+                        rebalancer.local.shards.clients(shard, scan, ClientAction::Disconnect(how.clone())).await?;
                     moved.extend(slice.items.iter().map(|report| name(&report.client)));
                     next = slice.next;
                 }
             }
         }
         moved.iter().for_each(|&client| *Arc::make_mut(&mut moves).entry(client).or_default() += 1);
-        control.metrics().clients_rebalanced.add(moved.len() as u64);
+        rebalancer.local.metrics.clients_rebalanced.add(moved.len() as u64);
         Ok(Shedding { connections, moved })
     }
 }

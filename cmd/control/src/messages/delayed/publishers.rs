@@ -4,10 +4,10 @@
 //! added again. So disabling, deleting and banning also cancel the messages. Rules do not, because operators change
 //! them in several steps, and a right may be missing between two of those.
 
-use super::delayed_walk::{Place, READ_AT_ONCE, Step};
-use crate::Control;
-use crate::cluster::upgrade::older_members;
-use crate::tasks::spawn;
+use super::walk::{Place, READ_AT_ONCE, Step};
+use crate::calls::Peers;
+use crate::local::Local;
+use crate::local::tasks::spawn;
 use bifro_access::directory::Record;
 use bifro_access::directory::bans::{BanIndex, in_force};
 use bifro_api_types::messages::API_CLIENT_ID;
@@ -30,7 +30,7 @@ const CLOCKS_DIFFER_BY: Duration = Duration::from_secs(1);
 
 /// Whose messages are meant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Publishers {
+pub(crate) enum Publishers {
     /// A user, or an API key with this name.
     User(String),
     /// Users that were disabled or deleted. Later messages are those of a user that has returned.
@@ -55,12 +55,12 @@ impl<F: Fn(&WaitingMessage) -> bool + Send + Sync> DelayedSelection for Predicat
     }
 }
 
-pub(super) fn selection_of(has: impl Fn(&WaitingMessage) -> bool + Send + Sync + 'static) -> Arc<dyn DelayedSelection> {
+pub(crate) fn selection_of(has: impl Fn(&WaitingMessage) -> bool + Send + Sync + 'static) -> Arc<dyn DelayedSelection> {
     Arc::new(Predicate(has))
 }
 
 impl Publishers {
-    pub(super) fn selection(self, control: &Control) -> Arc<dyn DelayedSelection> {
+    pub(crate) fn selection(self, local: &Local) -> Arc<dyn DelayedSelection> {
         match self {
             Self::User(user) => selection_of(move |waiting| *waiting.delayed.client.user == *user),
             Self::Ended { users, received_before_us } => selection_of(move |waiting| {
@@ -77,7 +77,7 @@ impl Publishers {
                 })
             }
             Self::Denied => {
-                let acl = control.state().events.acl();
+                let acl = local.state.events.acl();
                 selection_of(move |waiting| {
                     let DelayedMessage { client, message, .. } = &waiting.delayed;
                     let manner = Manner::message(message.qos(), message.retain());
@@ -103,18 +103,18 @@ impl fmt::Display for Tally {
 
 /// Counts or cancels messages in one tenant, or in all. Returns `None` if there are surely none, or if some nodes
 /// cannot search for them.
-async fn search(control: &Arc<Control>, only: Option<&str>, publishers: Publishers, cancels: bool) -> Option<Tally> {
-    if older_members(control).is_some() {
+async fn search(peers: &Arc<Peers>, only: Option<&str>, publishers: Publishers, cancels: bool) -> Option<Tally> {
+    if peers.older_members().is_some() {
         return None;
     }
-    let (control, is_for_all) = (control.clone(), only.is_none());
+    let (peers, is_for_all) = (peers.clone(), only.is_none());
     let first = Step { publishers: Some(publishers), limit: READ_AT_ONCE, cancels, ..Step::default() };
     let mut next = Some((only.unwrap_or_default().to_owned(), Place::default()));
     let (progress, tally) = watch::channel(Tally::default());
     let task = spawn(async move {
         while let Some((tenant, from)) = next.filter(|_| cancels || !progress.is_closed()) {
             let step = Step { tenant, from, ..first.clone() };
-            let Ok(found) = step.take(&control).await else { return };
+            let Ok(found) = step.take(&peers).await else { return };
             next = found.onward(step.tenant, is_for_all);
             progress.send_modify(|tally| {
                 tally.count += found.messages.len();
@@ -127,29 +127,29 @@ async fn search(control: &Arc<Control>, only: Option<&str>, publishers: Publishe
     (tally.count > 0 || !tally.is_complete).then_some(tally)
 }
 
-async fn cancel(control: &Arc<Control>, only: Option<&str>, publishers: Publishers) -> Option<String> {
-    let tally = search(control, only, publishers, true).await?;
+async fn cancel(peers: &Arc<Peers>, only: Option<&str>, publishers: Publishers) -> Option<String> {
+    let tally = search(peers, only, publishers, true).await?;
     let rest = if tally.is_complete { "" } else { "; any others are cancelled later, or dropped when they are due" };
     Some(format!("delayed messages cancelled: {tally}{rest}"))
 }
 
 /// Cancels the messages of users that were just disabled or deleted. Returns a notice for the operator.
-pub(super) async fn cancel_of_users(control: &Arc<Control>, tenant: &str, users: BTreeSet<String>) -> Option<String> {
+pub(crate) async fn cancel_of_users(peers: &Arc<Peers>, tenant: &str, users: BTreeSet<String>) -> Option<String> {
     if users.is_empty() {
         return None;
     }
     let received_before_us = clock::now().after(CLOCKS_DIFFER_BY).0 * 1_000;
-    cancel(control, Some(tenant), Publishers::Ended { users, received_before_us }).await
+    cancel(peers, Some(tenant), Publishers::Ended { users, received_before_us }).await
 }
 
 /// The same for a new ban.
-pub(super) async fn cancel_of_banned(control: &Arc<Control>, only: Option<&str>, ban: Record) -> Option<String> {
-    cancel(control, only, Publishers::Banned(ban)).await
+pub(crate) async fn cancel_of_banned(peers: &Arc<Peers>, only: Option<&str>, ban: Record) -> Option<String> {
+    cancel(peers, only, Publishers::Banned(ban)).await
 }
 
 /// The notice for a new password. The old one may have been stolen.
-pub(super) async fn after_new_password(control: &Arc<Control>, tenant: &str, user: &str) -> Option<String> {
-    let tally = search(control, Some(tenant), Publishers::User(user.to_owned()), false).await?;
+pub(crate) async fn after_new_password(peers: &Arc<Peers>, tenant: &str, user: &str) -> Option<String> {
+    let tally = search(peers, Some(tenant), Publishers::User(user.to_owned()), false).await?;
     Some(format!(
         "delayed messages of the user that still wait: {tally}; to cancel them, run `bifroctl delayed cancel --tenant \
          {tenant:?} --user {user:?} --yes`"
@@ -157,8 +157,8 @@ pub(super) async fn after_new_password(control: &Arc<Control>, tenant: &str, use
 }
 
 /// The notice for a change of rules or roles.
-pub(super) async fn after_new_rules(control: &Arc<Control>, tenant: &str) -> Option<String> {
-    let tally = search(control, Some(tenant), Publishers::Denied, false).await.filter(|tally| tally.count > 0)?;
+pub(crate) async fn after_new_rules(peers: &Arc<Peers>, tenant: &str) -> Option<String> {
+    let tally = search(peers, Some(tenant), Publishers::Denied, false).await.filter(|tally| tally.count > 0)?;
     Some(format!(
         "delayed messages that the rules deny now: {tally}; each is dropped if it is still denied when it is due"
     ))

@@ -2,15 +2,14 @@
 //!
 //! In one step, every range that has some reads a few. The step is complete up to the first that any range has left.
 
-use super::delayed_publishers::Publishers;
-use super::entries::owner_of;
-use super::{Answer, blobs};
-use crate::Control;
-use crate::calls::Call;
-use crate::cluster::upgrade::older_members;
+use super::publishers::Publishers;
+use crate::Answer;
+use crate::calls::entries::owner_of;
+use crate::calls::walk::{PAGE_BYTES, PAGE_TIME, RETRY_PAUSE, no_leader};
+use crate::calls::{Call, Peers};
 use crate::local::Local;
-use crate::tasks::join_all;
-use crate::walk::{PAGE_BYTES, PAGE_TIME, RETRY_PAUSE, no_leader};
+use crate::local::tasks::join_all;
+use crate::messages::blobs;
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{Queued, SavedDelayed};
 use bifro_api_types::messages::ShownMessage;
@@ -29,17 +28,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Messages that a node reads in one step of a search, a cancellation or a backup.
-pub(super) const READ_AT_ONCE: usize = 2_048;
+pub(crate) const READ_AT_ONCE: usize = 2_048;
 
 /// What a message counts towards the size of a page, besides its text.
 const OVERHEAD_BYTES: usize = 400;
 
-calls! { Step = "walk_delayed", StepAmong = "walk_delayed_among" }
+calls! { Local: Step = "walk_delayed", StepAmong = "walk_delayed_among" }
 
 /// A [`DelayedId`] between nodes and in cursors.
-pub(super) type Place = (u64, u64);
+pub(crate) type Place = (u64, u64);
 
-pub(super) const fn place_of(id: DelayedId) -> Place {
+pub(crate) const fn place_of(id: DelayedId) -> Place {
     (id.due, id.number)
 }
 
@@ -49,21 +48,21 @@ const fn id_at((due, number): Place) -> DelayedId {
 
 /// One step of a walk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Step {
-    pub(super) tenant: String,
-    pub(super) from: Place,
-    pub(super) to: Option<Place>,
-    pub(super) filter: Option<String>,
+pub(crate) struct Step {
+    pub(crate) tenant: String,
+    pub(crate) from: Place,
+    pub(crate) to: Option<Place>,
+    pub(crate) filter: Option<String>,
     /// The messages that are wanted. A cancellation reports all that it has deleted.
-    pub(super) limit: usize,
-    pub(super) payload_bytes_max: usize,
-    pub(super) cancels: bool,
+    pub(crate) limit: usize,
+    pub(crate) payload_bytes_max: usize,
+    pub(crate) cancels: bool,
     /// Messages that are being sent count too.
     #[serde(default)]
-    pub(super) exports: bool,
+    pub(crate) exports: bool,
     /// It travels in [`StepAmong`].
     #[serde(skip)]
-    pub(super) publishers: Option<Publishers>,
+    pub(crate) publishers: Option<Publishers>,
 }
 
 /// A step with its publishers. It has its own name, because a node of 0.5 would ignore a field, and cancel all.
@@ -72,25 +71,25 @@ struct StepAmong(Step, Publishers);
 
 /// What a step has found.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Found {
-    pub(super) messages: Vec<(Place, SavedDelayed)>,
-    pub(super) next: Option<Place>,
+pub(crate) struct Found {
+    pub(crate) messages: Vec<(Place, SavedDelayed)>,
+    pub(crate) next: Option<Place>,
     /// The next tenant by name that has delayed messages.
-    pub(super) next_tenant: Option<String>,
+    pub(crate) next_tenant: Option<String>,
     /// The ranges that have answered.
     ranges: Vec<u16>,
 }
 
 impl Found {
     /// Where a walk goes on after a step in this tenant. With `is_for_all`, the next tenant follows.
-    pub(super) fn onward(&self, tenant: String, is_for_all: bool) -> Option<(String, Place)> {
+    pub(crate) fn onward(&self, tenant: String, is_for_all: bool) -> Option<(String, Place)> {
         let next_tenant = self.next_tenant.clone().filter(|_| is_for_all).map(|tenant| (tenant, Place::default()));
         self.next.map(|place| (tenant, place)).or(next_tenant)
     }
 }
 
 /// Visits, or cancels, the selected messages of all tenants in the ranges of this node. A visit may be repeated.
-pub(super) async fn walk_here(
+pub(crate) async fn walk_here(
     local: &Local,
     selection: Arc<dyn DelayedSelection>,
     cancels: bool,
@@ -106,7 +105,7 @@ pub(super) async fn walk_here(
     Ok(())
 }
 
-pub(super) async fn survey(local: &Local, tenant: &str) -> Answer<Vec<ServedSchedules>> {
+pub(crate) async fn survey(local: &Local, tenant: &str) -> Answer<Vec<ServedSchedules>> {
     local
         .shards
         .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Schedules(tenant.into(), reply)))
@@ -118,7 +117,7 @@ pub(crate) async fn can_delay(local: &Local) -> Answer<bool> {
     Ok(survey(local, "").await?.iter().any(|shard| shard.can_delay))
 }
 
-pub(super) fn operate(
+pub(crate) fn operate(
     local: &Local,
     tenant: &Arc<TenantCtx>,
     (shard, range): (usize, RangeIdx),
@@ -149,7 +148,7 @@ async fn saved(local: &Local, waiting: &WaitingMessage, payload_bytes_max: usize
     })
 }
 
-pub(super) fn bytes_of(saved: &SavedDelayed) -> usize {
+pub(crate) fn bytes_of(saved: &SavedDelayed) -> usize {
     saved.publisher.text_bytes() + saved.queued.message.text_bytes() + OVERHEAD_BYTES
 }
 
@@ -200,19 +199,19 @@ impl Step {
     }
 
     /// Takes this step on all nodes.
-    pub(super) async fn take(&self, control: &Arc<Control>) -> Answer<Found> {
+    pub(crate) async fn take(&self, peers: &Peers) -> Answer<Found> {
         let (began, mut cancelled) = (Instant::now(), BTreeMap::new());
-        let Some(own) = survey(&control.local, "").await?.into_iter().find(|shard| shard.can_delay) else {
+        let Some(own) = survey(&peers.local, "").await?.into_iter().find(|shard| shard.can_delay) else {
             return Ok(Found::default());
         };
-        if self.publishers.is_some() && older_members(control).is_some() {
+        if self.publishers.is_some() && peers.older_members().is_some() {
             return Err(Problem::conflict("this needs release 0.6 on all nodes: select by `filter`").at("user"));
         }
-        control.local.shards.pace().await;
+        peers.local.shards.pace().await;
         loop {
             let answers = match self.publishers.clone() {
-                Some(publishers) => control.call_all(StepAmong(self.clone(), publishers)).await,
-                None => control.call_all(self.clone()).await,
+                Some(publishers) => peers.call_all(StepAmong(self.clone(), publishers)).await,
+                None => peers.call_all(self.clone()).await,
             };
             let nodes = Vec::from_iter(answers.split().0);
             let ranges = BTreeSet::from_iter(nodes.iter().flat_map(|node| node.ranges.iter().copied()));
@@ -240,8 +239,8 @@ impl Call for StepAmong {
     const TIMEOUT: Duration = Step::TIMEOUT;
     type Answer = Found;
 
-    async fn run(self, control: &Arc<Control>) -> Answer<Found> {
-        Step { publishers: Some(self.1), ..self.0 }.run(control).await
+    async fn run(self, local: &Arc<Local>) -> Answer<Found> {
+        Step { publishers: Some(self.1), ..self.0 }.run(local).await
     }
 }
 
@@ -249,10 +248,10 @@ impl Call for Step {
     const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     type Answer = Found;
 
-    async fn run(self, control: &Arc<Control>) -> Answer<Found> {
+    async fn run(self, local: &Arc<Local>) -> Answer<Found> {
         let (began, mut found, mut bytes) = (Instant::now(), Found::default(), 0);
-        let selection = self.publishers.clone().map(|publishers| publishers.selection(control));
-        let mut messages = self.read(&control.local, selection, &mut found).await?;
+        let selection = self.publishers.clone().map(|publishers| publishers.selection(local));
+        let mut messages = self.read(local, selection, &mut found).await?;
         bifro_core::sort::by_key(&mut messages, |waiting| waiting.id);
         for waiting in messages {
             let (place, count) = (place_of(waiting.id), found.messages.len());
@@ -261,7 +260,7 @@ impl Call for Step {
                 found.next = found.next.into_iter().chain([place]).min();
                 break;
             }
-            let saved = saved(&control.local, &waiting, self.payload_bytes_max).await?;
+            let saved = saved(local, &waiting, self.payload_bytes_max).await?;
             bytes += bytes_of(&saved);
             found.messages.push((place, saved));
         }

@@ -1,12 +1,11 @@
 //! Connectors: declare, list, try and delete them.
 
-use super::Answer;
-use super::queues::{check_author, declare, delete, find, for_key, invalid, missing, named, page};
-use crate::api_keys::Permissions;
-use crate::calls::Call;
-use crate::cluster::upgrade::older_members;
+use super::{check_author, declare, delete, find, for_key, invalid, missing, named, page};
+use crate::Answer;
+use crate::calls::{Call, Peers};
+use crate::keys::Permissions;
 use crate::queues::{self, Arrival, QueueKey, Queues, read, status};
-use crate::{Control, replication};
+use crate::records::{RecordStore, replication};
 use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, Resumption, TrialResult};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, QueuesQuery};
@@ -26,29 +25,27 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-calls! { TryConnector = "try_connector" }
+calls! { Queues: TryConnector = "try_connector" }
 
 fn shown(queues: &Queues, key: &QueueKey, queue: Queue) -> Option<Connector> {
-    let awaits_resume = queues.directory.awaits_resume(&key.tenant, &key.name);
+    let awaits_resume = queues.store.directory.awaits_resume(&key.tenant, &key.name);
     Some(Connector { config: secrets::hide(&declared(queues, key)?), queue, awaits_resume })
 }
 
 pub async fn list_connectors(
-    control: Arc<Control>,
+    queues: Arc<Queues>,
     who: Principal,
     Paged(query, paging): Paged<QueuesQuery>,
 ) -> Answer<Page<Connector>> {
-    page(&control, who.checked_scope(query.tenant)?, &paging, |key, queue| {
-        shown(&control.queues, key, for_key(&who, queue))
-    })
-    .await
+    page(&queues, who.checked_scope(query.tenant)?, &paging, |key, queue| shown(&queues, key, for_key(&who, queue)))
+        .await
 }
 
-pub async fn show_connector(control: Arc<Control>, who: Principal, query: QueueName) -> Answer<Connector> {
+pub async fn show_connector(queues: Arc<Queues>, who: Principal, query: QueueName) -> Answer<Connector> {
     let key = named(&who, query.tenant, query.name)?;
-    declared(&control.queues, &key).ok_or_else(|| missing("connector", &key))?;
-    let (partitions, unanswered) = find(&control, &key).await?;
-    shown(&control.queues, &key, for_key(&who, status::show(&control.queues, &key, &partitions, &unanswered)))
+    declared(&queues, &key).ok_or_else(|| missing("connector", &key))?;
+    let (partitions, unanswered) = find(&queues, &key).await?;
+    shown(&queues, &key, for_key(&who, status::show(&queues, &key, &partitions, &unanswered)))
         .ok_or_else(|| missing("connector", &key))
 }
 
@@ -67,22 +64,22 @@ async fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig)
 }
 
 pub async fn set_connector(
-    control: Arc<Control>,
+    queues: Arc<Queues>,
     who: Principal,
     arrival: Arrival,
     config: ConnectorConfig,
 ) -> Answer<Changed> {
     let key = named(&who, config.tenant.clone(), config.name.clone())?;
-    check_author(&control.queues, &key)?;
-    check_members(&control, &config)?;
-    let is_new = control.queues.catalog().revision(&key) == 0;
-    let definition = Definition::Connector(complete(&control.queues, &who, config).await?.into());
-    let mut changed = declare(&control, &who, &arrival, definition).await?;
+    check_author(&queues, &key)?;
+    check_members(&queues.peers, &config)?;
+    let is_new = queues.catalog().revision(&key) == 0;
+    let definition = Definition::Connector(complete(&queues, &who, config).await?.into());
+    let mut changed = declare(&queues, &who, &arrival, definition).await?;
     // A connector that is made in a copy has nothing of the original.
-    if let Some(consent) = control.directory.consent_in_copy(&key.tenant, &key.name).filter(|_| is_new) {
-        changed.unanswered = replication::write(&control, vec![consent]).await?;
+    if let Some(consent) = queues.store.directory.consent_in_copy(&key.tenant, &key.name).filter(|_| is_new) {
+        changed.unanswered = replication::write(&queues.store, vec![consent]).await?;
     }
-    changed.notice = control.directory.awaits_resume(&key.tenant, &key.name).then(|| {
+    changed.notice = queues.store.directory.awaits_resume(&key.tenant, &key.name).then(|| {
         format!(
             "the connector stays paused until you run `bifroctl connector resume {} --tenant {:?}`",
             key.name, key.tenant
@@ -91,75 +88,77 @@ pub async fn set_connector(
     Ok(changed)
 }
 
-pub async fn resume_connectors(control: Arc<Control>, who: Principal, which: Resumption) -> Answer<Changed> {
+pub async fn resume_connectors(queues: Arc<Queues>, who: Principal, which: Resumption) -> Answer<Changed> {
     let keys = match which.name {
         Some(name) => {
             let key = named(&who, which.tenant, name)?;
-            declared(&control.queues, &key).ok_or_else(|| missing("connector", &key))?;
+            declared(&queues, &key).ok_or_else(|| missing("connector", &key))?;
             vec![key]
         }
         None => {
             let only = who.checked_scope(which.tenant)?;
-            connectors_of(&control.queues, |tenant| only.as_deref().is_none_or(|only| only == tenant))
+            connectors_of(&queues, |tenant| only.as_deref().is_none_or(|only| only == tenant))
         }
     };
-    let waiting = Vec::from_iter(keys.iter().filter(|key| control.directory.awaits_resume(&key.tenant, &key.name)));
-    let records = waiting.iter().flat_map(|key| control.directory.resumption(&key.tenant, &key.name, clock::now()));
+    let waiting =
+        Vec::from_iter(keys.iter().filter(|key| queues.store.directory.awaits_resume(&key.tenant, &key.name)));
+    let records =
+        waiting.iter().flat_map(|key| queues.store.directory.resumption(&key.tenant, &key.name, clock::now()));
     let records = Vec::from_iter(records);
-    let unanswered = if records.is_empty() { Vec::new() } else { replication::write(&control, records).await? };
+    let unanswered = if records.is_empty() { Vec::new() } else { replication::write(&queues.store, records).await? };
     Ok(Changed::of(waiting.len(), unanswered))
 }
 
 /// The declared connectors of some tenants.
-pub(super) fn connectors_of(queues: &Queues, has_tenant: impl Fn(&str) -> bool) -> Vec<QueueKey> {
+pub(crate) fn connectors_of(queues: &Queues, has_tenant: impl Fn(&str) -> bool) -> Vec<QueueKey> {
     let catalog = queues.catalog();
     let connectors = catalog.declared().filter(|(_, declared)| declared.definition.connector().is_some());
     connectors.map(|(key, _)| key).filter(|key| has_tenant(&key.tenant)).cloned().collect()
 }
 
 /// Pauses connectors, including those that are declared later, before a restore gives them messages.
-pub(super) async fn pause_for_restore(control: &Arc<Control>, keys: Vec<QueueKey>) -> Answer<Vec<Unanswered>> {
+pub(crate) async fn pause_for_restore(store: &RecordStore, keys: Vec<QueueKey>) -> Answer<Vec<Unanswered>> {
     let keys = BTreeSet::from_iter(keys);
     let records =
-        Vec::from_iter(keys.iter().filter_map(|key| control.directory.pause_for_restore(&key.tenant, &key.name)));
-    if records.is_empty() { Ok(Vec::new()) } else { replication::write(control, records).await }
+        Vec::from_iter(keys.iter().filter_map(|key| store.directory.pause_for_restore(&key.tenant, &key.name)));
+    if records.is_empty() { Ok(Vec::new()) } else { replication::write(store, records).await }
 }
 
 pub async fn delete_connector(
-    control: Arc<Control>,
+    queues: Arc<Queues>,
     who: Principal,
     arrival: Arrival,
     query: QueueDeletion,
 ) -> Answer<Changed> {
     let key = named(&who, query.tenant, query.name)?;
     // What is left of a connector that is no longer declared may be deleted too.
-    if control.queues.catalog().get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
+    if queues.catalog().get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
         return Err(missing("connector", &key));
     }
-    delete(&control, &who, &arrival, &key, query.force).await
+    delete(&queues, &who, &arrival, &key, query.force).await
 }
 
 fn just_received(entry: PartitionEntry<'_>) -> PartitionEntry<'_> {
     PartitionEntry { received_at_us: clock::now().0 * 1_000, client_id: "sample-device", ..entry }
 }
 
-pub async fn test_connector(control: Arc<Control>, who: Principal, trial: ConnectorTrial) -> Answer<TrialResult> {
+pub async fn test_connector(queues: Arc<Queues>, who: Principal, trial: ConnectorTrial) -> Answer<TrialResult> {
     let (key, config, is_in_file) = match (trial.connector, trial.config) {
         (None, Some(config)) => {
-            let config = complete(&control.queues, &who, config).await?;
+            let config = complete(&queues, &who, config).await?;
             (QueueKey::of(&Definition::Connector(config.clone().into()).check().map_err(invalid)?), config, false)
         }
         (Some(name), None) => {
             let key = named(&who, name.tenant, name.name)?;
-            let is_in_file = control.queues.catalog().get(&key).is_some_and(|it| it.declared_in == DeclaredIn::File);
-            let config = declared(&control.queues, &key).ok_or_else(|| missing("connector", &key))?;
+            let is_in_file = queues.catalog().get(&key).is_some_and(|it| it.declared_in == DeclaredIn::File);
+            let config = declared(&queues, &key).ok_or_else(|| missing("connector", &key))?;
             (key, config, is_in_file)
         }
         _ => return Err(Problem::invalid("connector", "give either connector or config")),
     };
     let real = match trial.message {
         Some(new) => {
-            let message = message::build(new, &control.local.policies.policy(&key.tenant).0, control.local.clock.now());
+            let message = message::build(new, &queues.local.policies.policy(&key.tenant).0, queues.local.clock.now());
             let message = message.map_err(|problem| problem.within("message"))?;
             let view = message.view();
             let entry = just_received(PartitionEntry::new(view.topic, view.payload));
@@ -170,7 +169,7 @@ pub async fn test_connector(control: Arc<Control>, who: Principal, trial: Connec
         }
         // Its data needs a birth, which a trial does not have.
         None if config.is_sparkplug() => None,
-        None => first_entry(&control, &key).await,
+        None => first_entry(&queues, &key).await,
     };
     let is_sample_made_up = real.is_none();
     let sample = real.unwrap_or_else(|| {
@@ -178,10 +177,10 @@ pub async fn test_connector(control: Arc<Control>, who: Principal, trial: Connec
         made_up.iter().map(|(topic, payload)| just_received(PartitionEntry::new(topic, payload))).collect()
     });
     let call = TryConnector { key, config: (!is_in_file).then_some(config), sample, is_sample_made_up };
-    let mut members = control.peers.members().0;
+    let mut members = queues.peers.members().0;
     bifro_core::sort::by_key(&mut members, |member| member.remote.is_some());
     for member in members {
-        if let Some(result) = control.call(&member, call.clone()).await? {
+        if let Some(result) = queues.peers.call(&member, call.clone()).await? {
             return Ok(result);
         }
     }
@@ -189,13 +188,13 @@ pub async fn test_connector(control: Arc<Control>, who: Principal, trial: Connec
 }
 
 /// As it is declared: without secrets if that is in a file.
-pub(super) fn declared(queues: &Queues, key: &QueueKey) -> Option<ConnectorConfig> {
+pub(crate) fn declared(queues: &Queues, key: &QueueKey) -> Option<ConnectorConfig> {
     queues.catalog().get(key)?.definition.connector().cloned()
 }
 
 /// A node of 0.5 cannot read a declaration with a newer key, and would stop filling its queue.
-fn check_members(control: &Control, config: &ConnectorConfig) -> Answer<()> {
-    match older_members(control).filter(|_| config.for_previous_release() != *config) {
+fn check_members(peers: &Peers, config: &ConnectorConfig) -> Answer<()> {
+    match peers.older_members().filter(|_| config.for_previous_release() != *config) {
         Some(older) => Err(Problem::conflict(format!(
             "deliver_expired, reorder_timeout_ms and accept_any_host_name need 0.6 on all nodes, but {older}"
         ))),
@@ -216,12 +215,12 @@ impl Call for TryConnector {
     const TIMEOUT: Duration = WORK_TIMEOUT.saturating_add(Duration::from_secs(1));
     type Answer = Option<TrialResult>;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Option<TrialResult>, Problem> {
+    async fn run(self, queues: &Arc<Queues>) -> Answer<Option<TrialResult>> {
         let Self { key, config, sample, is_sample_made_up } = self;
-        let config = config.or_else(|| control.queues.own_file(&key)?.connector().cloned());
-        let Some(config) = config.filter(|_| control.queues.runs_connectors) else { return Ok(None) };
+        let config = config.or_else(|| queues.own_file(&key)?.connector().cloned());
+        let Some(config) = config.filter(|_| queues.runs_connectors) else { return Ok(None) };
         let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
-        let node = control.local.node().to_string();
+        let node = queues.local.node().to_string();
         let trial = async move {
             let (entry, deadline) = (sample.iter().next(), Instant::now() + WORK_TIMEOUT);
             let target_problem = match timeout_at(deadline, target.probe()).await {
@@ -249,13 +248,13 @@ impl Call for TryConnector {
                 is_sample_made_up,
             })
         };
-        control.queues.on_connector_thread(trial).await?.map(Some)
+        queues.on_connector_thread(trial).await?.map(Some)
     }
 }
 
 /// The first entry of the backlog, if it can be read.
-async fn first_entry(control: &Arc<Control>, key: &QueueKey) -> Option<Entries> {
-    let partition = find(control, key).await.ok()?.0.into_iter().find(|status| status.shown.messages > 0)?;
-    let batch = read(control, &partition.key, LogKind::Backlog, Position::default()).await.ok()??;
+async fn first_entry(queues: &Queues, key: &QueueKey) -> Option<Entries> {
+    let partition = find(queues, key).await.ok()?.0.into_iter().find(|status| status.shown.messages > 0)?;
+    let batch = read(&queues.peers, &partition.key, LogKind::Backlog, Position::default()).await.ok()??;
     Some(batch.iter().take(1).map(|(entry, _)| entry).collect())
 }

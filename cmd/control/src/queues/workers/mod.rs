@@ -4,8 +4,9 @@
 use super::partitions::{PartitionKey, call_leader, check, check_revision};
 use super::status::{Condition, Status};
 use super::{QueueKey, Queues, relayout};
+use crate::Answer;
 use crate::calls::Call;
-use crate::{Control, lock};
+use bifro_access::lock;
 use bifro_api_types::Problem;
 use bifro_api_types::queues::QueueState;
 use bifro_broker::AdminCommand;
@@ -15,9 +16,10 @@ use bifro_core::queue::PartitionOutcome;
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::Mutex;
 
-calls! { SkipJob = "skip_job" }
+calls! { Queues: SkipJob = "skip_job" }
 
 const LETTERS_FULL: &str = "there is no room for more dead letters: replay or purge them, or raise max_mib";
 
@@ -46,7 +48,7 @@ pub(super) async fn install(queues: &Queues) {
     if *installed == catalog.digest {
         return;
     }
-    let copy_mark = queues.directory.copy_mark().map_or(0, |mark| mark.0);
+    let copy_mark = queues.store.directory.copy_mark().map_or(0, |mark| mark.0);
     let mut jobs = JobCatalog { copy_mark, ..JobCatalog::default() };
     for (key @ QueueKey { tenant, name }, it) in catalog.declared() {
         if relayout::is_marked(queues, key) {
@@ -65,10 +67,10 @@ pub(super) async fn install(queues: &Queues) {
 }
 
 /// One round: asks the shards for their workers and troubles.
-pub(super) async fn run(control: &Arc<Control>) {
+pub(super) async fn run(queues: &Queues) {
     let command = |reply| AdminCommand::Store(StoreCommand::Jobs(JobCommand::Report(reply)));
-    let Ok(shards) = control.local.shards.ask_all(SHARD_TIMEOUT, command).await else { return };
-    let (mut staff, mut all_troubles, workers) = (BTreeMap::new(), BTreeMap::new(), &control.queues.workers);
+    let Ok(shards) = queues.local.shards.ask_all(SHARD_TIMEOUT, command).await else { return };
+    let (mut staff, mut all_troubles, workers) = (BTreeMap::new(), BTreeMap::new(), &queues.workers);
     for JobReport { tenant, queue, workers: count, troubles } in shards.into_iter().flatten() {
         let keyed = |(id, trouble)| (PartitionKey { tenant: tenant.to_string(), id }, trouble);
         all_troubles.extend(troubles.into_iter().map(keyed));
@@ -106,12 +108,12 @@ struct SkipJob(PartitionKey, u64);
 impl Call for SkipJob {
     type Answer = PartitionOutcome;
 
-    async fn run(self, control: &Arc<Control>) -> Result<PartitionOutcome, Problem> {
-        check_revision(control, &self.0.queue(), self.1)?;
-        let Some(tenant) = control.local.registry.find(&self.0.tenant) else { return Ok(PartitionOutcome::Done(0)) };
+    async fn run(self, queues: &Arc<Queues>) -> Answer<PartitionOutcome> {
+        check_revision(queues, &self.0.queue(), self.1)?;
+        let Some(tenant) = queues.local.registry.find(&self.0.tenant) else { return Ok(PartitionOutcome::Done(0)) };
         let skip =
             |reply| AdminCommand::Store(StoreCommand::Jobs(JobCommand::Skip(tenant.idx, self.0.id.clone(), reply)));
-        let outcomes = control.local.shards.ask_all(SHARD_TIMEOUT, skip).await?;
+        let outcomes = queues.local.shards.ask_all(SHARD_TIMEOUT, skip).await?;
         match outcomes.into_iter().find(|outcome| *outcome != PartitionOutcome::Done(0)) {
             // A repetition might skip a second job.
             Some(PartitionOutcome::Elsewhere) => Err(Problem::unavailable("the leader has changed: check the queue")),
@@ -122,14 +124,14 @@ impl Call for SkipJob {
 
 /// Gives up the oldest job of a partition that is being retried. Returns 1 or 0, or `None` if the
 /// shards do not hand out this queue.
-pub async fn skip_job(control: &Arc<Control>, found: &Status) -> Result<Option<u64>, Problem> {
-    let is_for_workers =
-        control.queues.catalog().get(&found.key.queue()).is_some_and(|it| it.definition.connector().is_none());
+pub(super) async fn skip_job(queues: &Queues, found: &Status) -> Answer<Option<u64>> {
+    let is_for_workers = queues.catalog().get(&found.key.queue()).is_some_and(|it| it.definition.connector().is_none());
     if !is_for_workers {
         return Ok(None);
     }
     let call = &SkipJob(found.key.clone(), found.revision);
     let outcome =
-        call_leader(control, &found.key, |leader| async move { control.call(&leader, call.clone()).await }).await?;
+        call_leader(&queues.peers, &found.key, |leader| async move { queues.peers.call(&leader, call.clone()).await })
+            .await?;
     Ok(Some((check(outcome)? == PartitionOutcome::Done(1)).into()))
 }

@@ -5,10 +5,12 @@
 
 mod shares;
 
-use super::calls::Call;
-use super::tasks::spawn;
-use super::{Control, lock};
-use bifro_api_types::Problem;
+use crate::Answer;
+use crate::calls::{Call, Peers};
+use crate::local::Local;
+use crate::local::tasks::{join_all, spawn};
+use crate::queues::Queues;
+use bifro_access::lock;
 use bifro_api_types::status::FillingSession;
 use bifro_broker::AdminCommand;
 use bifro_core::admin::{self, StoreCommand};
@@ -36,10 +38,13 @@ const NOTABLE_BYTES_MIN: u64 = 1 << 20;
 /// The sessions that a node names in its metrics, and that the status lists.
 const FILLING_MAX: usize = 20;
 
-calls! { Tell = "tell_backlogs" }
+calls! { Backlogs: Tell = "tell_backlogs" }
 
-#[derive(Debug)]
-pub(super) struct Backlogs {
+/// What this node knows of the disks and backlogs of the cluster.
+pub(crate) struct Backlogs {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    pub(crate) queues: Arc<Queues>,
     /// `store.disk_reserve_mib`.
     reserve_bytes: u64,
     /// The last report of each other node.
@@ -48,12 +53,13 @@ pub(super) struct Backlogs {
 }
 
 impl Backlogs {
-    pub(super) fn new(reserve_bytes: u64) -> Self {
-        Self { reserve_bytes, reports: Mutex::default(), filling: Mutex::default() }
+    pub(crate) fn new(queues: &Arc<Queues>, reserve_bytes: u64) -> Self {
+        let (local, peers, queues) = (queues.local.clone(), queues.peers.clone(), queues.clone());
+        Self { local, peers, queues, reserve_bytes, reports: Mutex::default(), filling: Mutex::default() }
     }
 
     /// The fullest sessions that this node leads, if they have reached half of a limit.
-    pub(super) fn filling(&self) -> Arc<[FillingSession]> {
+    pub(crate) fn filling(&self) -> Arc<[FillingSession]> {
         lock(&self.filling).clone()
     }
 }
@@ -94,16 +100,16 @@ impl Call for Tell {
     const IS_SERVED_EARLY: bool = true;
     type Answer = ();
 
-    async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
-        lock(&control.backlogs.reports).insert(self.node, self.report);
+    async fn run(self, backlogs: &Arc<Backlogs>) -> Answer<()> {
+        lock(&backlogs.reports).insert(self.node, self.report);
         Ok(())
     }
 }
 
 /// Puts the first shares in force, and keeps them up to date.
-pub(super) async fn start(control: &Arc<Control>) {
+pub(crate) async fn start(backlogs: &Arc<Backlogs>) {
     let mut watch = Watch {
-        control: control.clone(),
+        backlogs: backlogs.clone(),
         stored: (0, Instant::now()),
         told: Report::default(),
         told_to: BTreeSet::new(),
@@ -119,7 +125,7 @@ pub(super) async fn start(control: &Arc<Control>) {
 }
 
 struct Watch {
-    control: Arc<Control>,
+    backlogs: Arc<Backlogs>,
     /// The size of the data directory, and when it may be measured again. Without backlogs, nobody needs it.
     stored: (u64, Instant),
     /// The report for the other nodes, and the processes that have it.
@@ -129,11 +135,11 @@ struct Watch {
 
 impl Watch {
     async fn look(&mut self) {
-        let control = self.control.clone();
+        let backlogs = self.backlogs.clone();
         self.list_filling().await;
-        let tenants = control.local.registry.all();
+        let tenants = backlogs.local.registry.all();
         let report = self.report(&tenants).await;
-        let mut reports = others_reports(&control);
+        let mut reports = others_reports(&backlogs);
         reports.push(report.clone());
         let queued = reports.iter().map(|report| report.queued).sum();
         let pool = Pool::of(&Vec::from_iter(reports.iter().filter_map(|report| report.disk)), queued);
@@ -142,7 +148,7 @@ impl Watch {
             let share = pool.map_or(u64::MAX, |pool| pool.share(held, tenant.settings.inbox_bytes_max != 0));
             tenant.quota.set_room(share, reports.iter().any(|report| report.full.contains(&*tenant.name)));
         }
-        if let Some(dir) = control.data_dir.clone().filter(|_| queued > NOTABLE_BYTES_MIN)
+        if let Some(dir) = backlogs.local.data_dir.clone().filter(|_| queued > NOTABLE_BYTES_MIN)
             && self.stored.1 <= Instant::now()
         {
             self.stored = tokio::task::spawn_blocking(move || measure(&dir)).await.unwrap_or(self.stored);
@@ -154,28 +160,32 @@ impl Watch {
 
     /// Keeps the old list if a shard does not answer.
     async fn list_filling(&self) {
-        let control = &self.control;
-        let found = if control.state().metrics.iter().any(|shard| shard.inbox_messages.read() > 0) {
-            control.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Filling(reply))).await
+        let backlogs = &self.backlogs;
+        let found = if backlogs.local.state.metrics.iter().any(|shard| shard.inbox_messages.read() > 0) {
+            backlogs
+                .local
+                .shards
+                .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Filling(reply)))
+                .await
         } else {
             Ok(Vec::new())
         };
         if let Ok(found) = found {
             let mut sessions = Vec::from_iter(found.iter().flatten().map(shown));
             keep_fullest(&mut sessions);
-            *lock(&control.backlogs.filling) = sessions.into();
+            *lock(&backlogs.filling) = sessions.into();
         }
     }
 
     async fn report(&self, tenants: &[Arc<TenantCtx>]) -> Report {
-        let control = &self.control;
+        let backlogs = &self.backlogs;
         let mut report = Report { disk: self.disk().await, ..Report::default() };
         for tenant in tenants {
             let queued = tenant.quota.used(Resource::TotalPersistentSessionSpaceBytes);
             report.queued += queued;
             report.tenants.extend((queued > NOTABLE_BYTES_MIN).then(|| (tenant.name.to_string(), queued)));
         }
-        let (sessions, partitions) = (control.backlogs.filling(), control.partitions());
+        let (sessions, partitions) = (backlogs.filling(), backlogs.queues.statuses());
         report.full.extend(sessions.iter().filter(|session| session.is_refusing).map(|session| session.tenant.clone()));
         let full = partitions.iter().filter(|partition| partition.shown.bytes >= partition.shown.bytes_max);
         report.full.extend(full.map(|partition| partition.names().0.to_owned()));
@@ -184,36 +194,41 @@ impl Watch {
 
     /// The last figures, if the system gives none.
     async fn disk(&self) -> Option<Disk> {
-        let view = self.control.state().cluster.view();
-        let dir =
-            self.control.data_dir.clone().filter(|_| view.is_none_or(|it| it.me.duties.roles.has(Roles::INBOX)))?;
+        let view = self.backlogs.local.state.cluster.view();
+        let dir = self
+            .backlogs
+            .local
+            .data_dir
+            .clone()
+            .filter(|_| view.is_none_or(|it| it.me.duties.roles.has(Roles::INBOX)))?;
         let figures = tokio::task::spawn_blocking(move || disk_bytes(&dir).ok().zip(free_bytes(&dir).ok()));
         let Ok(Some((size, free))) = figures.await else { return self.told.disk };
-        let spare = free.saturating_sub(self.control.backlogs.reserve_bytes);
+        let spare = free.saturating_sub(self.backlogs.reserve_bytes);
         // Some file systems of networks and containers report no size.
         (size > 0).then_some(Disk { size, spare, stored: self.stored.0 })
     }
 
     async fn tell(&mut self) {
-        let control = &self.control;
-        let tell = Tell { node: control.local.node().to_string(), report: self.told.clone() };
-        let untold = control.peers.others().into_iter().filter(|member| !self.told_to.contains(&member.nonce));
+        let backlogs = &self.backlogs;
+        let tell = Tell { node: backlogs.local.node().to_string(), report: self.told.clone() };
+        let untold = backlogs.peers.others().into_iter().filter(|member| !self.told_to.contains(&member.nonce));
         let calls = untold.map(|member| {
             let tell = tell.clone();
             async move {
-                let is_done = control.call(&member, tell).await.err().is_none_or(|problem| problem.older_release);
+                let is_done =
+                    backlogs.peers.call(&member, tell).await.err().is_none_or(|problem| problem.older_release);
                 is_done.then_some(member.nonce)
             }
         });
-        let told = super::tasks::join_all(calls).await;
+        let told = join_all(calls).await;
         self.told_to.extend(told.into_iter().flatten());
     }
 }
 
 /// The reports of the other nodes. Of a node that may return, only the disk counts: others lead its ranges.
-fn others_reports(control: &Control) -> Vec<Report> {
-    let (live, dead) = control.peers.members_in_any_state();
-    let reports = lock(&control.backlogs.reports);
+fn others_reports(backlogs: &Backlogs) -> Vec<Report> {
+    let (live, dead) = backlogs.peers.members_in_any_state();
+    let reports = lock(&backlogs.reports);
     let of_live = live.iter().filter_map(|member| reports.get(&member.id.to_string())).cloned();
     let of_dead = dead.iter().filter_map(|absent| reports.get(absent.node.as_ref()?));
     of_live.chain(of_dead.map(|report| Report { disk: report.disk, ..Report::default() })).collect()
@@ -241,7 +256,7 @@ fn shown(session: &admin::FillingSession) -> FillingSession {
     }
 }
 
-pub(super) fn keep_fullest(sessions: &mut Vec<FillingSession>) {
+pub(crate) fn keep_fullest(sessions: &mut Vec<FillingSession>) {
     bifro_core::sort::by_key(sessions, |session| Reverse((session.is_refusing, session.percent, session.bytes)));
     sessions.truncate(FILLING_MAX);
 }

@@ -7,11 +7,11 @@
 
 mod division;
 
-use super::calls::{Call, Peers};
-use super::local::Local;
-use super::tasks::spawn;
-use super::{Control, lock};
-use bifro_api_types::Problem;
+use crate::Answer;
+use crate::calls::{Call, Peers};
+use crate::local::Local;
+use crate::local::tasks::spawn;
+use bifro_access::lock;
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::settings::{FanOut, RATE_PART_SCALE, Resource};
 use bifro_core::tenant::TenantCtx;
@@ -43,18 +43,27 @@ const COUNTED_BY_LEADERS: [Resource; 4] = [
     Resource::TotalSharedSubscriptions,
 ];
 
-calls! { Round = "divide_quotas", AskForRound = "ask_for_quotas", HoldBack = "hold_back_publishers" }
+calls! { Quotas: Round = "divide_quotas", AskForRound = "ask_for_quotas", HoldBack = "hold_back_publishers" }
 
 /// A node's claims for one tenant, by the index of the resource, each with its limit.
 type Claims = BTreeMap<usize, (u64, Claim)>;
 /// New parts by tenant and the index of the resource. A tenant without any is only to be reported.
 type Parts = BTreeMap<String, Vec<(usize, u64)>>;
 
-#[derive(Debug, Default)]
-pub(super) struct Quotas {
+/// This node's parts of the limits, and its work as the coordinator.
+pub(crate) struct Quotas {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
     own: Mutex<Own>,
     asked: Notify,
     divisions: Mutex<Divisions>,
+}
+
+impl Quotas {
+    pub(crate) fn new(peers: &Arc<Peers>) -> Self {
+        let (own, asked, divisions) = Default::default();
+        Self { local: peers.local.clone(), peers: peers.clone(), own, asked, divisions }
+    }
 }
 
 /// How often a coordinator has divided the limits, and among which processes it did so last.
@@ -128,23 +137,23 @@ impl Call for Round {
     /// The claims that have changed, and whether the node knows a leader of each range.
     type Answer = (BTreeMap<String, Claims>, bool);
 
-    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+    async fn run(self, quotas: &Arc<Quotas>) -> Answer<Self::Answer> {
         for (name, parts) in &self.parts {
-            let Some(tenant) = control.local.registry.intern(&name.as_str().into()) else { continue };
+            let Some(tenant) = quotas.local.registry.intern(&name.as_str().into()) else { continue };
             let known = parts.iter().filter_map(|&(index, part)| Some((*Resource::ALL.get(index)?, part)));
             known.for_each(|(resource, part)| tenant.quota.set_part(resource, part));
         }
-        let own = &mut *lock(&control.quotas.own);
+        let own = &mut *lock(&quotas.own);
         if self.wants_all {
             own.reported.clear();
         }
-        let mut news = own.news(&control.local, self.coordinator);
+        let mut news = own.news(&quotas.local, self.coordinator);
         // This node may not know yet that the tenant's quotas hold for the cluster.
         for name in self.parts.into_keys().filter(|name| !own.reported.contains_key(name)) {
             news.entry(name).or_default();
         }
         own.reported.extend(news.clone());
-        Ok((news, control.state().unled().is_empty()))
+        Ok((news, quotas.local.state.unled().is_empty()))
     }
 }
 
@@ -156,9 +165,9 @@ impl Call for AskForRound {
     const IS_SERVED_EARLY: bool = true;
     type Answer = Divisions;
 
-    async fn run(self, control: &Arc<Control>) -> Result<Divisions, Problem> {
-        control.quotas.asked.notify_one();
-        Ok(lock(&control.quotas.divisions).clone())
+    async fn run(self, quotas: &Arc<Quotas>) -> Answer<Divisions> {
+        quotas.asked.notify_one();
+        Ok(lock(&quotas.divisions).clone())
     }
 }
 
@@ -170,10 +179,10 @@ impl Call for HoldBack {
     const TIMEOUT: Duration = Duration::from_secs(1);
     type Answer = ();
 
-    async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
+    async fn run(self, quotas: &Arc<Quotas>) -> Answer<()> {
         for (name, kind) in self.0 {
-            if let Some(tenant) = control.local.registry.intern(&name.into()) {
-                tenant.quota.hold_back(kind, control.local.clock.now());
+            if let Some(tenant) = quotas.local.registry.intern(&name.into()) {
+                tenant.quota.hold_back(kind, quotas.local.clock.now());
             }
         }
         Ok(())
@@ -181,24 +190,24 @@ impl Call for HoldBack {
 }
 
 /// Waits for this node's parts, because the other nodes may use all of a limit. Until then it has equal parts.
-pub(super) async fn start(control: &Arc<Control>) {
-    if control.state().seeds.is_none() {
+pub(crate) async fn start(quotas: &Arc<Quotas>) {
+    if quotas.local.state.seeds.is_none() {
         return;
     }
-    control.local.registry.set_nodes(count_nodes(&control.peers));
-    spawn(report(control.clone()));
-    spawn(coordinate(control.clone()));
+    quotas.local.registry.set_nodes(count_nodes(&quotas.peers));
+    spawn(report(quotas.clone()));
+    spawn(coordinate(quotas.clone()));
     let divided = async {
         let mut first = None;
         loop {
-            let (live, dead) = control.peers.members();
+            let (live, dead) = quotas.peers.members();
             if live.len() <= dead.len().max(1) {
                 break;
             }
-            match control.call(&live[0], AskForRound {}).await {
+            match quotas.peers.call(&live[0], AskForRound {}).await {
                 // The division that was under way at the first question may have had no claims of this node.
                 Ok(Divisions { count, processes })
-                    if count >= *first.get_or_insert(count) + 2 && processes.contains(&control.local.nonce()) =>
+                    if count >= *first.get_or_insert(count) + 2 && processes.contains(&quotas.local.nonce()) =>
                 {
                     break;
                 }
@@ -214,40 +223,40 @@ fn count_nodes(peers: &Peers) -> u64 {
     (live.len() + dead.len()) as u64
 }
 
-async fn report(control: Arc<Control>) {
+async fn report(quotas: Arc<Quotas>) {
     loop {
-        let (began, coordinator) = (Instant::now(), control.peers.members().0.swap_remove(0));
-        control.local.registry.set_nodes(count_nodes(&control.peers));
-        let has_news = !lock(&control.quotas.own).news(&control.local, coordinator.nonce).is_empty();
-        let overdrawn = control.local.registry.overdrawn(control.local.clock.now());
+        let (began, coordinator) = (Instant::now(), quotas.peers.members().0.swap_remove(0));
+        quotas.local.registry.set_nodes(count_nodes(&quotas.peers));
+        let has_news = !lock(&quotas.own).news(&quotas.local, coordinator.nonce).is_empty();
+        let overdrawn = quotas.local.registry.overdrawn(quotas.local.clock.now());
         if !overdrawn.is_empty() {
             // A silent node must not delay the next request to the others.
-            let control = control.clone();
-            spawn(async move { drop(control.call_all(HoldBack(overdrawn)).await) });
+            let quotas = quotas.clone();
+            spawn(async move { drop(quotas.peers.call_all(HoldBack(overdrawn)).await) });
         }
         let rest = INTERVAL_MIN.max(began.elapsed() * REST);
         if has_news {
             // The news stays until a round has fetched it.
-            let _ = control.call(&coordinator, AskForRound {}).await;
+            let _ = quotas.peers.call(&coordinator, AskForRound {}).await;
         }
         tokio::time::sleep(rest).await;
-        let _ = tokio::time::timeout(INTERVAL, control.local.reporter.quota_reached.notified()).await;
+        let _ = tokio::time::timeout(INTERVAL, quotas.local.reporter.quota_reached.notified()).await;
     }
 }
 
-async fn coordinate(control: Arc<Control>) {
+async fn coordinate(quotas: Arc<Quotas>) {
     let (mut coordinator, mut last) = (Coordinator::default(), Vec::new());
     loop {
-        let is_asked = tokio::time::timeout(INTERVAL, control.quotas.asked.notified()).await.is_ok();
-        let (live, dead) = control.peers.members();
+        let is_asked = tokio::time::timeout(INTERVAL, quotas.asked.notified()).await.is_ok();
+        let (live, dead) = quotas.peers.members();
         let processes = Vec::from_iter(live.iter().map(|member| member.nonce));
         let has_changed = std::mem::replace(&mut last, processes) != last;
         let has_lost_claims = has_changed && !std::mem::take(&mut coordinator.claims).is_empty();
         if live[0].remote.is_some() || live.len() <= dead.len() {
             coordinator = Coordinator::default();
         } else if is_asked || coordinator.is_unfinished || has_lost_claims {
-            if coordinator.run(&control).await {
-                let divisions = &mut *lock(&control.quotas.divisions);
+            if coordinator.run(&quotas.peers).await {
+                let divisions = &mut *lock(&quotas.divisions);
                 *divisions = Divisions { count: divisions.count + 1, processes: last.clone() };
             }
             tokio::time::sleep(INTERVAL_MIN).await;
@@ -267,16 +276,16 @@ struct Coordinator {
 
 impl Coordinator {
     /// Returns false if a node has not answered.
-    async fn run(&mut self, control: &Arc<Control>) -> bool {
-        let (coordinator, mut parts) = (control.local.nonce(), BTreeMap::<NodeId, Parts>::new());
+    async fn run(&mut self, peers: &Peers) -> bool {
+        let (coordinator, mut parts) = (peers.local.nonce(), BTreeMap::<NodeId, Parts>::new());
         for _ in 0..ROUNDS_MAX {
-            let live = control.peers.members().0.len();
+            let live = peers.members().0.len();
             let round = |node| {
                 let parts = parts.get(&node).cloned().unwrap_or_default();
                 Some(Round { coordinator, wants_all: !self.claims.contains_key(&node), parts })
             };
-            let answered = control.call_some(round).await;
-            control.metrics().quota_rounds.add(1);
+            let answered = peers.call_some(round).await;
+            peers.local.metrics.quota_rounds.add(1);
             let (mut before, mut are_ranges_led) = (std::mem::take(&mut self.claims), true);
             for (member, (news, is_led)) in answered.answers {
                 self.changed.extend(news.keys().cloned());

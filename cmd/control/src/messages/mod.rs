@@ -1,0 +1,21 @@
+//! What operators do with messages.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`publish`], [`request`] | publish messages, and wait for the reply to a command |
+//! | [`retained`], [`delayed`] | list and delete the messages that wait in the cluster |
+//! | [`blobs`] | loads and stores large payloads |
+
+pub mod blobs;
+pub mod delayed;
+pub mod publish;
+pub mod request;
+pub mod retained;
+
+use crate::calls::{Served, joined};
+use crate::local::Local;
+use std::sync::Arc;
+
+pub(crate) fn calls(local: &Arc<Local>) -> Vec<Served> {
+    joined([delayed::walk::calls(local), publish::calls(local), retained::calls(local)])
+}
