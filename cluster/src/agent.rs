@@ -5,7 +5,7 @@ mod persister;
 
 use self::persister::Persister;
 use crate::calls::CallHandler;
-use crate::commands::{Commands, Done, Requester};
+
 use crate::entrance::LocalNode;
 use crate::error::{ClaimError, EXPELLED};
 use crate::hello::Standing;
@@ -18,27 +18,27 @@ use crate::shard_ports::ShardPorts;
 use crate::view::{UnderlayMetrics, View, ViewCell};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::pause::PauseDetector;
-use bifro_core::ranges::{RangeAnswer, RangeCommand};
+
 use bifro_core::rng::Prng;
 use bifro_core::roles::{Duties, Roles};
-use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::{ADMIN_QUERY_TIMEOUT, SEED_CALL_INTERVAL};
+use bifro_core::time::Instant;
+use bifro_core::timing::SEED_CALL_INTERVAL;
 use bifro_core::version::FeatureLevel;
 use bifro_health::{Monitor, Vitals};
-use bifro_swim::{
-    AdminCommand, Announcement, Answer, Config, Effect, Event, Health, Incarnation, Key, Load, Member, Status, Swim,
-};
+use bifro_swim::{Announcement, Config, Effect, Event, Health, Incarnation, Key, Member, Status, Swim};
 use bifro_transport::clock::Clock;
-use std::collections::BTreeMap;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 /// Capacity of the queue of admin requests.
 const REQUESTS: usize = 16;
+/// Admin commands and their answers that wait for a reader. One that is dropped is sent again.
+const COMMANDS: usize = 256;
 /// Most messages handled before timeouts are checked.
 const BATCH: usize = 1_024;
 /// How often the view is published without an event.
@@ -47,12 +47,6 @@ const VIEW_INTERVAL: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the last messages get to arrive before connections are closed.
 const LINGER: Duration = Duration::from_millis(200);
-
-/// Capacity of the queue of answers to range commands.
-const RANGE_ANSWERS: usize = 256;
-
-/// Receives the shards' answer to a range command. May be called on any thread.
-pub type RangesDone = Box<dyn FnOnce(RangeAnswer) + Send>;
 
 /// What a node needs to join, in addition to its [`crate::Place`].
 pub struct Settings {
@@ -74,10 +68,7 @@ pub struct Settings {
     pub level: FeatureLevel,
     /// The founders, if this process has founded the cluster. Such a cluster has no upgrade to finish.
     pub founders: Vec<NodeId>,
-    /// Returns the node's load, given whether it is draining. Called on the underlay's thread.
-    pub load: Box<dyn Fn(bool) -> Load + Send>,
-    /// Passes a range command to the shards. Called on the underlay's thread, and must not block.
-    pub ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
+
     /// Answers the calls of other nodes.
     pub calls: CallHandler,
     /// Starts a graceful shutdown at an operator's request. Called on the underlay's thread.
@@ -99,24 +90,33 @@ pub struct Handle {
     pub view: ViewCell,
     /// Membership metrics.
     pub metrics: Arc<UnderlayMetrics>,
+    /// The admin commands that nodes of release 0.5 send, and their answers to ours.
+    pub commands: broadcast::Sender<Effect>,
     requests: mpsc::Sender<Request>,
     links: Links,
     runtime: tokio::runtime::Handle,
 }
 
 impl Handle {
+    /// Runs `change` on the underlay's thread. Returns false if `change` does, or if the underlay has stopped.
+    pub async fn with_swim(&self, change: SwimChange) -> bool {
+        self.request(|done| Request::Swim(change, done)).await
+    }
+
+    async fn request(&self, request: impl FnOnce(Done) -> Request) -> bool {
+        let (done, outcome) = oneshot::channel();
+        self.requests.send(request(done)).await.is_ok() && outcome.await.unwrap_or_default()
+    }
+
     /// Removes a member that is dead or has left. If expelled, it can never rejoin ([`Swim::remove`]). Returns false if
     /// there is no such member.
     pub async fn remove(&self, id: NodeId, is_expelled: bool) -> bool {
-        let (done, outcome) = oneshot::channel();
-        // A stopped underlay has no members.
-        self.requests.send(Request::Remove { id, is_expelled, done }).await.is_ok() && outcome.await.unwrap_or_default()
+        self.with_swim(Box::new(move |swim, now| swim.remove(id, is_expelled, now))).await
     }
 
     /// Replicates a record to all nodes. Returns false if there is no room for it.
     pub async fn put_record(&self, key: Key, text: String) -> bool {
-        let (done, outcome) = oneshot::channel();
-        self.requests.send(Request::Record { key, text, done }).await.is_ok() && outcome.await.unwrap_or_default()
+        self.with_swim(Box::new(|swim, _| swim.put_record(key, text))).await
     }
 
     /// Updates this node's record. Blocks while the request queue is full, so do not call it from an async task.
@@ -133,15 +133,19 @@ impl Handle {
 
     /// Makes all nodes refuse the previous release from now on. Returns false if that cannot be recorded.
     pub async fn finish_upgrade(&self) -> bool {
-        let (done, outcome) = oneshot::channel();
-        self.requests.send(Request::FinishUpgrade(done)).await.is_ok() && outcome.await.unwrap_or_default()
+        self.with_swim(Box::new(|swim, _| swim.finish_upgrade())).await
     }
 
-    /// Sends an admin command to this node or another. Returns the answer; none if there is none in time.
-    pub async fn command(&self, node: NodeId, command: AdminCommand) -> Option<Answer> {
-        let (done, answered) = oneshot::channel();
-        self.requests.send(Request::AdminCommand { node, command, done }).await.ok()?;
-        answered.await.ok()
+    /// Starts or ends the drain of this node, and waits until the view shows that. Returns false if the underlay has
+    /// stopped.
+    pub async fn set_draining(&self, is_draining: bool) -> bool {
+        self.request(|done| Request::Drain(is_draining, done)).await
+    }
+
+    /// Calls [`Settings::end`], if this node is draining and has not done so before.
+    pub async fn end_if_draining(&self) {
+        // Fails only if the underlay has stopped.
+        let _ = self.requests.send(Request::End).await;
     }
 
     /// Sends a request to the [`Settings::calls`] of another node, once. Without an answer in time, the request may
@@ -152,48 +156,26 @@ impl Handle {
         let called = self.runtime.spawn(async move { links.call(&to, &request, within).await });
         called.await.ok().flatten()
     }
-
-    /// The load of each node that answers in time.
-    pub async fn loads(&self) -> BTreeMap<NodeId, Load> {
-        let answers = self.ask_all(AdminCommand::ReportLoad).await;
-        answers.into_iter().filter_map(|(node, answer)| Some((node, answer?.load))).collect()
-    }
-
-    /// Sends a command to all live nodes. A node that does not answer in time maps to `None`.
-    pub async fn ask_all(&self, command: AdminCommand) -> BTreeMap<NodeId, Option<Answer>> {
-        let view = self.view.get();
-        let asked = view.running().map(|node| node.id).map(|node| {
-            let handle = self.clone();
-            (
-                node,
-                tokio::spawn(async move {
-                    timeout(ADMIN_QUERY_TIMEOUT, handle.command(node, command)).await.ok().flatten()
-                }),
-            )
-        });
-        let mut answers = BTreeMap::new();
-        for (node, answer) in asked.collect::<Vec<_>>() {
-            answers.insert(node, answer.await.ok().flatten());
-        }
-        answers
-    }
 }
 
+/// A change to the membership, which gets the time, and says whether it was possible.
+pub type SwimChange = Box<dyn FnOnce(&mut Swim, Instant) -> bool + Send>;
+
+/// Receives the outcome of a request. Its caller may have given up.
+type Done = oneshot::Sender<bool>;
+
 /// A request from a [`Handle`].
-#[derive(Debug)]
 enum Request {
-    /// See [`Handle::remove`].
-    Remove { id: NodeId, is_expelled: bool, done: oneshot::Sender<bool> },
-    /// See [`Handle::put_record`].
-    Record { key: Key, text: String, done: oneshot::Sender<bool> },
+    /// See [`Handle::with_swim`].
+    Swim(SwimChange, Done),
     /// See [`Handle::set_place`].
     Place(String),
     /// See [`Handle::set_level`].
     Level(FeatureLevel),
-    /// See [`Handle::finish_upgrade`].
-    FinishUpgrade(oneshot::Sender<bool>),
-    /// See [`Handle::command`].
-    AdminCommand { node: NodeId, command: AdminCommand, done: Done },
+    /// See [`Handle::set_draining`].
+    Drain(bool, Done),
+    /// See [`Handle::end_if_draining`].
+    End,
 }
 
 /// The running underlay. Dropping it stops it without notifying peers; see [`Self::leave`].
@@ -230,8 +212,8 @@ impl Underlay {
 pub(crate) struct Inputs {
     messages: mpsc::Receiver<Arrival>,
     asked: mpsc::Receiver<Request>,
-    persisted: mpsc::Receiver<(bool, Requester)>,
-    answered: mpsc::Receiver<(RangeAnswer, Requester)>,
+    persisted: mpsc::Receiver<(bool, Done)>,
+
     leave_requested: oneshot::Receiver<()>,
 }
 
@@ -248,10 +230,7 @@ pub(crate) struct Agent {
     view: ViewCell,
     metrics: Arc<UnderlayMetrics>,
     persister: Persister,
-    commands: Commands,
-    load: Box<dyn Fn(bool) -> Load + Send>,
-    ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
-    range_answers: mpsc::Sender<(RangeAnswer, Requester)>,
+    commands: broadcast::Sender<Effect>,
     end: Box<dyn Fn() + Send>,
     is_ending: bool,
     shard_ports: ShardPorts,
@@ -285,13 +264,19 @@ impl Agent {
         links.enter(settings.cluster.map_or(Standing::Any, Standing::Of));
         let (requests, asked) = mpsc::channel(REQUESTS);
         let (on_persisted, persisted) = mpsc::channel(REQUESTS);
-        let (range_answers, answered) = mpsc::channel(RANGE_ANSWERS);
+        let commands = broadcast::Sender::new(COMMANDS);
         let (clock, config) = (Clock::start(), bifro_health::Config::new(&settings.swim, settings.is_first));
         let monitor = Monitor::new(config, me.clone(), Prng::new(place.nonce).derive(1), clock.now());
         let verdicts = monitor.verdicts().clone();
         let view = ViewCell::new(View { verdicts, ..View::new(settings.cluster, me.clone(), Vec::new()) });
-        let handle =
-            Handle { view: view.clone(), metrics: place.metrics.clone(), requests, links: links.clone(), runtime };
+        let handle = Handle {
+            view: view.clone(),
+            metrics: place.metrics.clone(),
+            commands: commands.clone(),
+            requests,
+            links: links.clone(),
+            runtime,
+        };
         links.calls().serve_with(settings.calls);
         let (leave, leave_requested) = oneshot::channel();
         let known = settings.identity.known().clone();
@@ -311,10 +296,7 @@ impl Agent {
             view,
             metrics: place.metrics.clone(),
             persister: Persister::new(settings.identity, on_persisted),
-            commands: Commands::new(place.nonce),
-            load: settings.load,
-            ranges: settings.ranges,
-            range_answers,
+            commands,
             end: settings.end,
             is_ending: false,
             shard_ports: settings.shard_ports,
@@ -324,11 +306,11 @@ impl Agent {
             fatal: settings.fatal,
             repeats: Repeats::default(),
         };
-        (agent, Inputs { messages, asked, persisted, answered, leave_requested }, handle, leave)
+        (agent, Inputs { messages, asked, persisted, leave_requested }, handle, leave)
     }
 
     pub(crate) async fn run(&mut self, seeds: Vec<String>, inputs: Inputs) {
-        let Inputs { mut messages, mut asked, mut persisted, mut answered, mut leave_requested } = inputs;
+        let Inputs { mut messages, mut asked, mut persisted, mut leave_requested } = inputs;
         let (resolved, mut addresses) = mpsc::channel(1);
         let metrics = self.metrics.clone();
         tokio::spawn(look_up(seeds, resolved, move || metrics.addresses_lost.read() > 0));
@@ -337,8 +319,7 @@ impl Agent {
         let (mut seeds, mut seed_call) = (Vec::new(), interval(SEED_CALL_INTERVAL));
         seed_call.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let due = earlier(self.swim.next_timeout(), self.commands.next_timeout());
-            let due = due.unwrap_or(Instant::NEVER).min(self.monitor.next_timeout());
+            let due = self.swim.next_timeout().unwrap_or(Instant::NEVER).min(self.monitor.next_timeout());
             self.pauses.sleep_until(due);
             let mut is_tick = false;
             tokio::select! {
@@ -351,11 +332,12 @@ impl Agent {
                     self.leaves_by = Some(self.clock.now() + LEAVE_TIMEOUT);
                 }
                 Some(request) = asked.recv() => self.handle_request(request),
-                Some((is_draining, requester)) = persisted.recv() => {
+                Some((is_draining, done)) = persisted.recv() => {
                     self.swim.set_draining(is_draining);
-                    self.answer(requester, RangeAnswer::default());
+                    // The caller reads the view next.
+                    self.execute_effects(false);
+                    let _ = done.send(true);
                 }
-                Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
                 Some(message) = messages.recv() => self.handle_arrival(message),
                 Some(echo) = self.shard_ports.answers.recv() => {
                     self.monitor.handle_link_answer(self.clock.now(), echo.nonce, echo.shard, echo.sent_at);
@@ -378,11 +360,6 @@ impl Agent {
                 self.swim.handle_timeout(now);
             }
             self.check_health(now);
-            for (seq, node, command) in self.commands.due(now) {
-                if !self.swim.command(node, seq, command) {
-                    self.commands.cancel(seq);
-                }
-            }
             self.execute_effects(is_tick);
             if self.leaves_by.is_some_and(|deadline| self.swim.has_announced_leave() || now >= deadline) {
                 sleep(LINGER).await;
@@ -414,12 +391,12 @@ impl Agent {
     }
 
     fn handle_request(&mut self, request: Request) {
+        let is_draining = self.swim.me().duties.is_draining;
         match request {
-            Request::Remove { id, is_expelled, done } => {
-                // The caller may have given up.
-                let _ = done.send(self.swim.remove(id, is_expelled, self.clock.now()));
+            Request::Swim(change, done) => {
+                let is_changed = change(&mut self.swim, self.clock.now());
+                let _ = done.send(is_changed);
             }
-            Request::Record { key, text, done } => drop(done.send(self.swim.put_record(key, text))),
             Request::Place(place) => {
                 self.place = place;
                 self.swim.describe(&self.place, self.level);
@@ -428,38 +405,13 @@ impl Agent {
                 self.level = level;
                 self.swim.describe(&self.place, level);
             }
-            Request::FinishUpgrade(done) => drop(done.send(self.swim.finish_upgrade())),
-            Request::AdminCommand { node, command, done } if node == self.swim.me().id => {
-                self.execute(command, Requester::Local(done))
+            Request::Drain(wanted, done) if wanted == is_draining => _ = done.send(true),
+            Request::Drain(wanted, done) => self.persister.persist_draining(wanted, done),
+            Request::End if is_draining && !self.is_ending => {
+                self.is_ending = true;
+                (self.end)();
             }
-            Request::AdminCommand { node, command, done } => self.commands.add(node, command, done, self.clock.now()),
-        }
-    }
-
-    /// Executes an admin command on this node.
-    fn execute(&mut self, command: AdminCommand, requester: Requester) {
-        let is_draining = self.swim.me().duties.is_draining;
-        match command {
-            AdminCommand::Drain(wanted) if wanted != is_draining => {
-                return self.persister.persist_draining(wanted, requester);
-            }
-            AdminCommand::Leave if is_draining && !std::mem::replace(&mut self.is_ending, true) => (self.end)(),
-            AdminCommand::Ranges(command) => {
-                let answers = self.range_answers.clone();
-                // If the queue is full the answer is dropped. A remote sender retries.
-                return (self.ranges)(command, Box::new(move |answer| drop(answers.try_send((answer, requester)))));
-            }
-            AdminCommand::Drain(_) | AdminCommand::Leave | AdminCommand::ReportLoad => {}
-        }
-        self.answer(requester, RangeAnswer::default());
-    }
-
-    fn answer(&mut self, requester: Requester, ranges: RangeAnswer) {
-        let load = (self.load)(self.swim.me().duties.is_draining);
-        match requester {
-            // The caller may have given up.
-            Requester::Local(done) => drop(done.send(Answer { load, ranges })),
-            Requester::Remote { node, address, seq } => self.swim.answer(node, address, seq, Answer { load, ranges }),
+            Request::End => {}
         }
     }
 
@@ -469,10 +421,8 @@ impl Agent {
         while let Some(effect) = self.swim.poll_effect() {
             match effect {
                 Effect::Send { address, message } => self.links.send(address, &message),
-                Effect::Execute { from, address, seq, command } => {
-                    self.execute(command, Requester::Remote { node: from, address, seq });
-                }
-                Effect::Answered { from, seq, answer } => self.commands.answered(from, seq, answer),
+                // Without a reader it is lost, as a datagram may be.
+                Effect::Execute { .. } | Effect::Answered { .. } => _ = self.commands.send(effect),
                 Effect::Event(event) => {
                     happened = true;
                     self.report(event);

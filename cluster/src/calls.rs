@@ -35,8 +35,8 @@ pub(crate) struct Calls {
 
 impl Calls {
     pub(crate) fn serve_with(&self, handler: CallHandler) {
-        // A node joins once.
-        let _ = self.handler.set(handler);
+        let outcome = self.handler.set(handler);
+        assert!(outcome.is_ok(), "a node joins once");
     }
 
     /// Answers a request, unless it was meant for a node that had this address before.

@@ -19,7 +19,7 @@
 mod agent;
 mod calls;
 mod claiming;
-mod commands;
+
 mod discovery;
 mod entrance;
 mod error;
@@ -37,7 +37,7 @@ mod seeds;
 mod shard_ports;
 mod view;
 
-pub use agent::{Handle, RangesDone, Settings, Underlay};
+pub use agent::{Handle, Settings, SwimChange, Underlay};
 pub use bifro_transport::links::{Certificates, Secret};
 pub use calls::{CALL_BYTES_MAX, CallHandler};
 pub use entrance::{Entrance, Place};

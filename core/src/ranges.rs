@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The state of a replica, as reported by its node.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub struct ReplicaReport {
     /// The range.
     pub range: RangeId,
@@ -48,7 +48,9 @@ impl ReplicaReport {
 }
 
 /// What a range holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize,
+)]
 pub struct Held {
     /// Persistent sessions.
     pub sessions: u64,
@@ -62,7 +64,7 @@ pub struct Held {
 ///
 /// A new command is a variant at the end of this list, its execution in `store/services/src/router/admin.rs`, its route
 /// in `cmd/control/src/cluster/ranges.rs` and its subcommand in `cmd/ctl/src/range.rs`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub enum RangeCommand {
     /// Report all replicas.
     Show,
@@ -75,7 +77,9 @@ pub enum RangeCommand {
 }
 
 /// What a node answers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize,
+)]
 pub struct RangeAnswer {
     /// Its replicas, if they were asked for.
     pub replicas: Vec<ReplicaReport>,

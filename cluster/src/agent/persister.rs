@@ -1,6 +1,6 @@
 //! Persists membership state on another thread, so that a stalled disk does not make the node look dead.
 
-use crate::commands::Requester;
+use super::Done;
 use crate::identity::{Identity, Known};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,17 +10,17 @@ pub(super) struct Persister {
     identity: Arc<Mutex<Identity>>,
     writing: Arc<AtomicBool>,
     pub(super) changed: bool,
-    on_persisted: mpsc::Sender<(bool, Requester)>,
+    on_persisted: mpsc::Sender<(bool, Done)>,
 }
 
 impl Persister {
-    pub(super) fn new(identity: Identity, on_persisted: mpsc::Sender<(bool, Requester)>) -> Self {
+    pub(super) fn new(identity: Identity, on_persisted: mpsc::Sender<(bool, Done)>) -> Self {
         Self { identity: Arc::new(Mutex::new(identity)), writing: Arc::default(), changed: false, on_persisted }
     }
 
     /// Persists the drain state, then has it announced. It is announced even if the write fails, because a failing disk
     /// may be the reason for the drain.
-    pub(super) fn persist_draining(&self, is_draining: bool, requester: Requester) {
+    pub(super) fn persist_draining(&self, is_draining: bool, done: Done) {
         let (identity, on_persisted) = (self.identity.clone(), self.on_persisted.clone());
         tokio::task::spawn_blocking(move || {
             let saved = identity.lock().unwrap_or_else(PoisonError::into_inner).set_draining(is_draining);
@@ -28,7 +28,7 @@ impl Persister {
                 tracing::error!(%error, is_draining, "the drain state cannot be saved, so a restart will lose it");
             }
             // Fails only if the underlay has stopped.
-            let _ = on_persisted.blocking_send((is_draining, requester));
+            let _ = on_persisted.blocking_send((is_draining, done));
         });
     }
 

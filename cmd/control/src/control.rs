@@ -213,6 +213,9 @@ impl Control {
 
     /// Serves the calls of other nodes on `runtime`.
     pub fn call_handler(&self, runtime: Handle) -> CallHandler {
+        if self.local.state.seeds.is_some() {
+            runtime.spawn(cluster::v0_5::serve(self.peers.clone()));
+        }
         self.peers.clone().call_handler(runtime)
     }
 

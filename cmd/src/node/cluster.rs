@@ -13,7 +13,7 @@ use bifro_cluster::{CallHandler, Certificates, Entrance, Founding, Place, Secret
 use bifro_config::{Loaded, PLACE_BYTES_MAX};
 use bifro_control::Control;
 use bifro_control::cells::warn;
-use bifro_control::cells::{ClusterCell, ShardBeat, ShardsCell, now_s};
+use bifro_control::cells::{ClusterCell, ShardBeat, now_s};
 use bifro_core::config::{ClusterConfig, NodeConfig, StoreConfig};
 use bifro_core::ids::{ClusterId, NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -24,7 +24,7 @@ use bifro_health::Vitals;
 use bifro_store::data_dir::START_FORMAT;
 use bifro_store::fatal::exit_process;
 use bifro_store::host::{NodeDir, random};
-use bifro_swim::{Config, Load};
+use bifro_swim::Config;
 use bifro_transport::clock::Clock;
 use bifro_transport::cores::Throttling;
 use bifro_transport::files::read_bytes;
@@ -104,7 +104,6 @@ pub(super) struct Process<'a> {
     pub(super) metrics: &'a [Arc<ShardMetrics>],
     pub(super) beats: &'a [Arc<ShardBeat>],
     pub(super) shards: &'a [InletSender<Command>],
-    pub(super) ranges: &'a ShardsCell,
 }
 
 /// This node's part in the cluster, before it joins.
@@ -214,12 +213,11 @@ impl Member {
         calls: CallHandler,
     ) -> Underlay {
         let config = &self.config;
-        let metrics = process.metrics.to_vec();
+
         let address = self.entrance.address().to_string();
         let is_first = self.identity.known().peers.is_empty() && config.seeds.iter().all(|seed| *seed == address);
         let (joined, has_joined) = mpsc::channel();
-        let ranges = process.ranges.clone();
-        let listeners = u16::try_from(loaded.config.listener.len()).unwrap_or(u16::MAX);
+
         let mut watcher = Watcher::new(process.shards.to_vec(), config);
         let underlay = self.entrance.join(Settings {
             cluster: self.hello.cluster,
@@ -231,8 +229,7 @@ impl Member {
             place: place(config, &loaded.config.store).to_string(),
             level: process.storage.cells().format().level(),
             founders: self.founders,
-            load: Box::new(move |is_draining| load(&metrics, listeners, is_draining)),
-            ranges: Box::new(move |command, done| ranges.ask(command, done)),
+
             calls,
             end: Box::new(end_process),
             is_first,
@@ -352,24 +349,6 @@ fn vitals(process: &Process<'_>, stall: Duration) -> impl Fn() -> Vitals + Send 
             has_fragile_ranges: any(|shard| shard.ranges_critical.read()),
             has_unled_ranges: any(|shard| shard.ranges_unled.read()),
         }
-    }
-}
-
-/// This node's current load.
-fn load(metrics: &[Arc<ShardMetrics>], listeners: u16, is_draining: bool) -> Load {
-    let sum = |count: fn(&ShardMetrics) -> u64| metrics.iter().map(|metrics| count(metrics)).sum::<u64>();
-    let ranges = |count: u64| u16::try_from(count).unwrap_or(u16::MAX);
-    let retained = sum(|metrics| metrics.retained_messages.read());
-    // A drain ends when no replica is left. Counted as one, retained messages hold up earlier releases too.
-    let has_retained = retained + sum(|metrics| metrics.retained_cleared_bytes.read()) > 0;
-    let owes_retained = is_draining && has_retained && sum(|metrics| metrics.retained_unsynced_links.read()) > 0;
-    Load {
-        connections: u32::try_from(sum(|metrics| metrics.connections.read())).unwrap_or(u32::MAX),
-        replicas: ranges(sum(|metrics| metrics.ranges_held.read()) + u64::from(owes_retained)),
-        led: ranges(sum(|metrics| metrics.ranges_led.read())),
-        listeners,
-        retained: u32::try_from(retained).unwrap_or(u32::MAX),
-        is_draining,
     }
 }
 

@@ -185,7 +185,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         executors.join();
         return Err(error);
     }
-    let process = cluster::Process { storage: &storage, metrics, beats, shards: &senders, ranges: &state.shards };
+    let process = cluster::Process { storage: &storage, metrics, beats, shards: &senders };
     let calls = control.call_handler(admin.runtime().clone());
     let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
     let process = Process { node, nonce, listeners: listeners.clone(), auth, descriptors };

@@ -121,6 +121,13 @@ pub(crate) fn calls(peers: &Arc<Peers>) -> Vec<Served> {
     joined([detours::calls(peers), walk::calls(&peers.local)])
 }
 
+#[derive(Clone, Copy)]
+enum Way {
+    Any,
+    /// With this timeout.
+    Direct(Duration),
+}
+
 /// A call on its way to another node.
 struct Encoded {
     name: String,
@@ -153,21 +160,30 @@ impl<T: 'static> Answers<T> {
     }
 }
 
+/// The future of a node's answer.
+pub(crate) type Calling<'a, T> = Restoring<'a, Answer<Erased>, Answer<T>>;
+
 /// The future of the answers of several nodes.
 pub(crate) type Gathering<'a, T> = Restoring<'a, Answers<Erased>, Answers<T>>;
 
 impl Peers {
     /// Runs a call on a node.
-    pub(crate) fn call<'a, C: Call>(
+    pub(crate) fn call<'a, C: Call>(&'a self, member: &'a Member, call: C) -> Calling<'a, C::Answer> {
+        Restoring::answer(self.run(member, C::NAME, erase(call), Way::Any))
+    }
+
+    /// As [`Self::call`], but never through a third node, and with another timeout.
+    pub(crate) fn call_directly<'a, C: Call>(
         &'a self,
         member: &'a Member,
         call: C,
-    ) -> Restoring<'a, Answer<Erased>, Answer<C::Answer>> {
-        Restoring::answer(self.run(member, C::NAME, erase(call)))
+        within: Duration,
+    ) -> Calling<'a, C::Answer> {
+        Restoring::answer(self.run(member, C::NAME, erase(call), Way::Direct(within)))
     }
 
     /// Runs a call on this node.
-    pub(crate) fn call_here<C: Call>(&self, call: C) -> Restoring<'static, Answer<Erased>, Answer<C::Answer>> {
+    pub(crate) fn call_here<C: Call>(&self, call: C) -> Calling<'static, C::Answer> {
         Restoring::answer((self.served(C::NAME).run)(erase(call)))
     }
 
@@ -198,7 +214,9 @@ impl Peers {
     ) -> BoxFuture<'_, Answers<Erased>> {
         let mut called = Vec::new();
         for member in members {
-            called.extend(call(member.id).map(|call| async move { (self.run(&member, name, call).await, member) }));
+            called.extend(
+                call(member.id).map(|call| async move { (self.run(&member, name, call, Way::Any).await, member) }),
+            );
         }
         Box::pin(async move {
             let mut answers = Vec::new();
@@ -212,12 +230,15 @@ impl Peers {
         })
     }
 
-    fn run<'a>(&'a self, member: &'a Member, name: &str, call: Erased) -> BoxFuture<'a, Answer<Erased>> {
+    fn run<'a>(&'a self, member: &'a Member, name: &str, call: Erased, way: Way) -> BoxFuture<'a, Answer<Erased>> {
         let served = self.served(name);
         let Some(to) = &member.remote else { return (served.run)(call) };
         Box::pin(async move {
-            let via = detours::third_node(self, to).await;
-            let outcome = detours::send(self, via.as_ref(), to, self.encode(served.name, call)).await?;
+            let call = self.encode(served.name, call);
+            let outcome = match way {
+                Way::Any => detours::send(self, detours::third_node(self, to).await.as_ref(), to, call).await?,
+                Way::Direct(within) => self.send(to, Encoded { within, ..call }).await?,
+            };
             (served.answer.read)(answer_in(&outcome)?.get().as_bytes()).map_err(|error| unreadable(&error))
         })
     }

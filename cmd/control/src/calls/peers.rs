@@ -24,6 +24,13 @@ pub(crate) struct Member {
     pub(crate) remote: Option<Announcement>,
 }
 
+impl Member {
+    fn of(remote: &Announcement) -> Self {
+        let Announcement { id, nonce, duties, .. } = *remote;
+        Self { id, nonce, keeps_retained: duties.roles.has(Roles::RETAIN), remote: Some(remote.clone()) }
+    }
+}
+
 /// The nodes that can be called.
 pub struct Peers {
     pub(crate) local: Arc<Local>,
@@ -114,10 +121,9 @@ impl Peers {
         let (mut live, mut dead) = (vec![self.me()], Vec::new());
         let view = self.local.state.cluster.view();
         for member in view.iter().flat_map(|view| view.judged_members()) {
-            let Announcement { id, nonce, duties, .. } = member.announcement;
+            let id = member.announcement.id;
             if member.status.is_present() {
-                let (keeps_retained, remote) = (duties.roles.has(Roles::RETAIN), Some(member.announcement.clone()));
-                live.push(Member { id, nonce, keeps_retained, remote });
+                live.push(Member::of(&member.announcement));
             } else if member.status == Status::Dead && !member.evicted {
                 let verdict = view.as_ref().and_then(|view| view.verdicts.of(id).explain(&member.announcement));
                 dead.push(Unanswered::of(id, verdict.unwrap_or_else(|| format!("{id} is dead, or cut off"))));
@@ -130,6 +136,13 @@ impl Peers {
         }
         bifro_core::sort::by_key(&mut live, |member| member.id);
         (live, dead)
+    }
+
+    /// This node, and those that are alive or suspected, whether they work or not.
+    pub(crate) fn running(&self) -> Vec<Member> {
+        let view = self.local.state.cluster.view();
+        let present = view.iter().flat_map(|view| &view.members).filter(|member| member.status.is_present());
+        present.map(|member| Member::of(&member.announcement)).chain([self.me()]).collect()
     }
 
     /// The live nodes without this one, even if this node does not work.

@@ -3,6 +3,7 @@
 //! A drain is checked under an [intent](super::intents), so one that is refused has no effect.
 
 use super::Maintenance;
+use super::commands::{self, Load, ReportLoad, SetDraining};
 use super::intents::{Intend, Intent, Leaving, decide};
 use super::nodes::{find, refuse_unless_working};
 use super::stop::keep_majorities;
@@ -11,11 +12,13 @@ use crate::calls::{Call, Peers};
 use crate::cells::{ClusterCell, traffic};
 use crate::queues;
 use bifro_api_types::Problem;
+use bifro_api_types::cluster::{Done, LoadPage, NodeName};
+use bifro_api_types::keys::Principal;
 use bifro_cluster::{Handle, View};
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
 use bifro_core::spread::REPLICAS;
-use bifro_swim::{AdminCommand, Announcement, Load, Status};
+use bifro_swim::{Announcement, Status};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,21 +26,20 @@ use std::time::Duration;
 
 calls! { Maintenance: Drain = "drain_node" }
 
-pub(super) async fn start(peers: &Peers, node: &str) -> Answer<String> {
-    let (handle, id) = find_running(&peers.local.state.cluster, node, |id| {
-        format!("`bifroctl node remove {id}` lets others take its place")
-    })?;
+pub async fn drain_node(peers: Arc<Peers>, _: Principal, NodeName { node }: NodeName) -> Answer<Done> {
+    let advice = |id| format!("`bifroctl node remove {id}` lets others take its place");
+    let (handle, id) = find_running(&peers.local.state.cluster, &node, advice)?;
     refuse_unless_working(&handle, id)?;
-    decide(peers, Drain { node: id.to_string() }).await
+    Ok(Done { detail: decide(&peers, Drain { node: id.to_string() }).await? })
 }
 
-pub(super) async fn cancel(peers: &Peers, node: &str) -> Answer<String> {
-    let (handle, id) = find_running(&peers.local.state.cluster, node, |_| "start it, and then undrain it".to_owned())?;
+pub async fn undrain_node(peers: Arc<Peers>, _: Principal, NodeName { node }: NodeName) -> Answer<Done> {
+    let (_, id) = find_running(&peers.local.state.cluster, &node, |_| "start it, and then undrain it".to_owned())?;
     // A reservation that this misses ends by itself.
-    let _ = Intend::CancelStops.send(peers, id).await;
-    let was_draining = command(&handle, id, AdminCommand::ReportLoad).await?.is_draining;
-    command(&handle, id, AdminCommand::Drain(false)).await?;
-    Ok(format!("{id} {}", if was_draining { "is back in service" } else { "was not draining" }))
+    let _ = Intend::CancelStops.send(&peers, id).await;
+    let before = commands::ask(&peers, id, ReportLoad {}).await.ok_or_else(|| unanswered(id))?;
+    commands::ask(&peers, id, SetDraining(false)).await.ok_or_else(|| unanswered(id))?;
+    Ok(Done { detail: format!("{id} {}", if before.is_draining { "is back in service" } else { "was not draining" }) })
 }
 
 fn find_running(cell: &ClusterCell, node: &str, advice: fn(NodeId) -> String) -> Answer<(Handle, NodeId)> {
@@ -46,10 +48,8 @@ fn find_running(cell: &ClusterCell, node: &str, advice: fn(NodeId) -> String) ->
     status.is_none_or(Status::is_present).then_some((handle, id)).ok_or_else(stopped)
 }
 
-async fn command(handle: &Handle, id: NodeId, command: AdminCommand) -> Answer<Load> {
-    let silent =
-        || Problem::unavailable(format!("{id} has not answered: `bifroctl cluster` shows whether it is draining"));
-    handle.command(id, command).await.map(|answer| answer.load).ok_or_else(silent)
+fn unanswered(id: NodeId) -> Problem {
+    Problem::unavailable(format!("{id} has not answered: `bifroctl cluster` shows whether it is draining"))
 }
 
 /// Asks a node to decide on a drain, and to start it.
@@ -71,7 +71,7 @@ impl Call for Drain {
         if !started.as_ref().is_err_and(Problem::is_temporary) {
             let _ = Intend::Withdraw(request).send(&maintenance.peers, id).await;
         }
-        let (Load { replicas, connections, .. }, staying) = started?;
+        let (Load { page: LoadPage { replicas, connections, .. }, .. }, staying) = started?;
         let wanted = traffic(&view.records).places.values().filter_map(|place| place.replicas).max();
         let few = others_with(&view, id, Roles::INBOX, &staying)
             .filter(|&hosts| hosts < wanted.unwrap_or(REPLICAS[0]).into())
@@ -101,19 +101,19 @@ async fn check_and_start(
     }
     let leaving = Leaving::ask(peers).await;
     // Gossip may not have told of earlier drains yet, so the nodes are asked.
-    let (mut loads, view) = (handle.loads().await, handle.view.get());
+    let (mut loads, view) = (commands::loads(peers).await, handle.view.get());
     let before = loads.remove(&id).ok_or_else(silent)?;
     loads.retain(|&node, _| leaving.stays(node));
     if !before.is_draining {
         refuse_last(&view, id, &loads)?;
         let stopping: BTreeSet<_> = leaving.stopping().filter(|&node| node != id).collect();
-        if let Some(other) = stopping.first().filter(|_| before.replicas > 0) {
+        if let Some(other) = stopping.first().filter(|_| before.page.replicas > 0) {
             keep_majorities(peers, &stopping, &leaving).await.map_err(|Problem { detail, .. }| {
                 Problem::conflict(format!("{other} is about to stop, so drain {id} when it is back: {detail}"))
             })?;
         }
     }
-    let load = command(handle, id, AdminCommand::Drain(true)).await?;
+    let load = commands::ask(peers, id, SetDraining(true)).await.ok_or_else(|| unanswered(id))?;
     Ok((load, loads))
 }
 

@@ -120,7 +120,8 @@ impl Leaving {
 
 /// Runs a request on the answering node with the lowest id, or else here.
 pub(super) async fn decide<C: Call>(peers: &Peers, request: C) -> Answer<C::Answer> {
-    let answering = super::joined(&peers.local.state.cluster)?.loads().await;
+    super::joined(&peers.local.state.cluster)?;
+    let answering = super::commands::loads(peers).await;
     let decider = peers.members().0.into_iter().find(|member| answering.contains_key(&member.id));
     if let Some(decider) = decider.filter(|decider| decider.remote.is_some()) {
         match peers.call(&decider, request.clone()).await {

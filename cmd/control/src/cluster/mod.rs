@@ -1,19 +1,20 @@
 //! What operators can see of the cluster and do to it. A command returns a sentence for people.
 
-mod drain;
+mod commands;
+pub mod drain;
 mod intents;
 pub mod listeners;
 mod moving;
-mod nodes;
-pub mod operations;
-mod ranges;
+pub mod nodes;
+pub mod ranges;
 pub mod rebalance;
-mod recovery;
+pub mod recovery;
 pub mod status;
-mod stop;
+pub mod stop;
 mod survival;
-mod traffic;
-mod upgrade;
+pub mod traffic;
+pub mod upgrade;
+pub(crate) mod v0_5;
 
 use self::intents::Intents;
 use crate::Answer;
@@ -40,6 +41,7 @@ impl Maintenance {
 
 pub(crate) fn calls(maintenance: &Arc<Maintenance>) -> Vec<Served> {
     calls::joined([
+        commands::calls(&maintenance.local),
         drain::calls(maintenance),
         intents::calls(maintenance),
         listeners::calls(&maintenance.local),

@@ -1,16 +1,21 @@
 //! Lists and removes nodes.
 
+use super::commands::{self, Leave, Load, ReportLoad};
 use super::joined;
 use super::ranges::gather;
+use crate::Answer;
+use crate::calls::Peers;
+use crate::cells::ClusterCell;
 use crate::cells::nodes::page;
-use crate::cells::{AdminState, ClusterCell};
 use bifro_api_types::Problem;
-use bifro_api_types::cluster::{ClusterPage, LoadPage};
+use bifro_api_types::cluster::{ClusterPage, Done, LoadPage, NodesQuery, Removal};
+use bifro_api_types::keys::Principal;
 use bifro_cluster::Handle;
 use bifro_core::ids::NodeId;
 use bifro_core::ranges::ReplicaReport;
-use bifro_swim::{AdminCommand, Answer, Load, Status};
+use bifro_swim::Status;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for a node to leave and for ranges to elect leaders, and the polling interval.
@@ -18,31 +23,32 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ELECTION: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// This node's view of the cluster, with the load of each node that answers.
-pub(super) async fn with_loads(cell: &ClusterCell) -> ClusterPage {
-    let loads = match cell.handle() {
-        Some(handle) => handle.loads().await,
-        None => BTreeMap::new(),
-    };
-    page(cell, &loads.iter().map(|(&id, it)| (id, load(it))).collect())
+pub async fn list_nodes(peers: Arc<Peers>, _: Principal, query: NodesQuery) -> Answer<ClusterPage> {
+    let state = &peers.local.state;
+    if state.seeds.is_some() && !state.cluster.has_joined() {
+        return Err(Problem::unavailable("the node has not joined its cluster yet: /foundedz and /readyz say more"));
+    }
+    let loads = if query.loads == Some(false) { BTreeMap::new() } else { commands::loads(&peers).await };
+    Ok(page(&state.cluster, &loads.into_iter().map(|(id, load)| (id, load.page)).collect()))
 }
 
-const fn load(&Load { connections, replicas, led, listeners, retained, .. }: &Load) -> LoadPage {
-    LoadPage { connections, replicas, led, listeners, retained }
+pub async fn remove_node(peers: Arc<Peers>, _: Principal, Removal { node, lost, force }: Removal) -> Answer<Done> {
+    let removed = if lost { remove_lost(&peers, &node, force).await } else { remove(&peers, &node).await };
+    Ok(Done { detail: removed? })
 }
 
 /// A node that does not work cannot hand anything over, so its drain would never end.
-pub(super) fn refuse_unless_working(handle: &Handle, id: NodeId) -> Result<(), Problem> {
+pub(super) fn refuse_unless_working(handle: &Handle, id: NodeId) -> Answer<()> {
     let advice = format!("{id} is joining or shut out: repair it, or stop it and run `bifroctl node remove {id}`");
     handle.view.get().verdicts.of(id).state.works().ok_or_else(|| Problem::conflict(advice))
 }
 
-pub(super) fn parse(node: &str) -> Result<NodeId, Problem> {
+pub(super) fn parse(node: &str) -> Answer<NodeId> {
     node.parse().map_err(|_| Problem::malformed(format!("{node} is not a node id")))
 }
 
 /// Looks up a node. Its status is `None` if it is this node.
-pub(super) fn find(cell: &ClusterCell, node: &str) -> Result<(Handle, NodeId, Option<Status>), Problem> {
+pub(super) fn find(cell: &ClusterCell, node: &str) -> Answer<(Handle, NodeId, Option<Status>)> {
     let (id, handle) = (parse(node)?, joined(cell)?);
     let view = handle.view.get();
     if view.me.id == id {
@@ -59,11 +65,12 @@ pub(super) fn find(cell: &ClusterCell, node: &str) -> Result<(Handle, NodeId, Op
 
 /// Removes a dead or drained node so that others replace it. A drained node is stopped first. Ranges without a leader
 /// block the removal of a dead node, because its replicas can be rebuilt only from a majority.
-pub(super) async fn remove(state: &AdminState, node: &str) -> Result<String, Problem> {
+async fn remove(peers: &Peers, node: &str) -> Answer<String> {
+    let state = &peers.local.state;
     let (handle, id, status) = find(&state.cluster, node)?;
     let status = status.ok_or_else(|| Problem::conflict(format!("{id} is this node: ask another one, with --url")))?;
     if status.is_present() {
-        stop_drained(&handle, id).await?;
+        stop_drained(peers, &handle, id).await?;
     } else if tokio::time::timeout(ELECTION, until(|| state.unled().is_empty())).await.is_err() {
         let ranges: Vec<_> = state.unled().iter().map(ToString::to_string).collect();
         return Err(Problem::conflict(format!(
@@ -79,14 +86,15 @@ pub(super) async fn remove(state: &AdminState, node: &str) -> Result<String, Pro
 /// Removes a node whose disk is lost, even if no other copy of its data exists. It is never admitted again.
 ///
 /// This node may have started later, and know the other only from its ranges. Any other id needs `is_forced`.
-pub(super) async fn remove_lost(state: &AdminState, node: &str, is_forced: bool) -> Result<String, Problem> {
+async fn remove_lost(peers: &Peers, node: &str, is_forced: bool) -> Answer<String> {
+    let state = &peers.local.state;
     let (id, handle) = (parse(node)?, joined(&state.cluster)?);
     match find(&state.cluster, node).map(|(.., status)| status) {
         Ok(None) => return Err(Problem::conflict(format!("{id} is this node: it is not lost"))),
         Ok(Some(status)) if status.is_present() => {
             return Err(Problem::conflict(format!("{id} is alive: it is not lost")));
         }
-        Err(_) if !is_forced && !is_remembered(state, handle, id).await => {
+        Err(_) if !is_forced && !is_remembered(peers, handle, id).await => {
             let advice = "`bifroctl cluster` shows them. If the id is right, add --force";
             return Err(Problem::not_found(format!("there is no node {id}: {advice}")));
         }
@@ -101,31 +109,31 @@ fn is_back(id: NodeId) -> Problem {
 }
 
 /// Whether this node has met `id` before its start, or a range has it as a member.
-async fn is_remembered(state: &AdminState, handle: &Handle, id: NodeId) -> bool {
+async fn is_remembered(peers: &Peers, handle: &Handle, id: NodeId) -> bool {
     let names = |of: &ReplicaReport| [&of.voters, &of.outgoing, &of.learners].iter().any(|nodes| nodes.contains(&id));
     let view = handle.view.get();
     view.unseen.iter().any(|peer| peer.id == id)
         || view.levels().behind().any(|(node, _)| node == id)
-        || gather(state).await.replicas.iter().any(names)
+        || gather(peers).await.replicas.iter().any(names)
 }
 
 /// Stops a live node, provided that it is fully drained.
-async fn stop_drained(handle: &Handle, id: NodeId) -> Result<(), Problem> {
+async fn stop_drained(peers: &Peers, handle: &Handle, id: NodeId) -> Answer<()> {
     refuse_unless_working(handle, id)?;
     let advice = format!("`bifroctl node drain {id}` first");
-    let Some(Answer { load, .. }) = handle.command(id, AdminCommand::ReportLoad).await else {
+    let Some(Load { page, is_draining }) = commands::ask(peers, id, ReportLoad {}).await else {
         return Err(Problem::conflict(format!("{id} does not answer, and is not known to be dead: try again")));
     };
-    if !load.is_draining {
+    if !is_draining {
         return Err(Problem::conflict(format!("{id} is alive: {advice}")));
     }
-    if (load.replicas, load.connections) != (0, 0) {
-        let (replicas, connections) = (load.replicas, load.connections);
+    let LoadPage { replicas, connections, .. } = page;
+    if (replicas, connections) != (0, 0) {
         return Err(Problem::conflict(format!(
             "{id} has {replicas} replicas and {connections} connections left: {advice}"
         )));
     }
-    if handle.command(id, AdminCommand::Leave).await.is_none() {
+    if commands::ask(peers, id, Leave {}).await.is_none() {
         return Err(Problem::conflict(format!("{id} does not answer: try again")));
     }
     let is_here = || {

@@ -1,28 +1,28 @@
 //! What all nodes report about their replicas, and commands to a range.
 
+use super::commands::{self, OnRanges};
 use super::intents::Leaving;
 use super::nodes::find;
 use super::{moving, survival, upgrade};
 use crate::Answer;
 use crate::calls::{Peers, detours};
-use crate::cells::AdminState;
 use crate::history::History;
 use crate::history::recorder::leaderless;
 use bifro_api_types::Problem;
-use bifro_api_types::ranges::{BEHIND, RangePage, RangesPage, ReplicaPage};
-use bifro_cluster::Handle;
+use bifro_api_types::cluster::Done;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::ranges::{BEHIND, Leadership, RangePage, RangesPage, ReplicaPage};
+use bifro_api_types::request::Nothing;
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
 use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
 use bifro_core::timing::ELECTION_TIMEOUT;
 use bifro_core::timing::api::TRANSFER_TIMEOUT;
-use bifro_swim::{AdminCommand, Status};
+use bifro_swim::Status;
 use futures_util::future::join4;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
-/// How long this node's shards may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The replica reports of the nodes that answered.
 #[derive(Default)]
@@ -31,27 +31,20 @@ pub(super) struct Reports {
     pub(super) silent: Vec<NodeId>,
 }
 
-/// All ranges.
-pub(super) async fn page(history: &History) -> RangesPage {
+pub async fn list_ranges(history: Arc<History>, _: Principal, _: Nothing) -> Answer<RangesPage> {
     let peers = &history.peers;
     let (page, leaving, apart, upgrade) =
         join4(reported(peers), Leaving::ask(peers), detours::apart(peers), upgrade::status(peers)).await;
-    let page = RangesPage { leaderless: leaderless(history), ..page };
+    let page = RangesPage { leaderless: leaderless(&history), ..page };
     let view = peers.local.state.cluster.view().filter(|view| view.cluster.is_some());
     let survives = view.map(|view| survival::of(&page, &survival::zones(&view)));
-    RangesPage {
-        survives,
-        moving: moving::of(peers, &page).await,
-        leaving: leaving.announced(),
-        apart,
-        upgrade,
-        ..page
-    }
+    let moving = moving::of(peers, &page).await;
+    Ok(RangesPage { survives, moving, leaving: leaving.announced(), apart, upgrade, ..page })
 }
 
 /// The ranges as their replicas report them, without any judgement.
 pub(super) async fn reported(peers: &Peers) -> RangesPage {
-    let Reports { replicas, silent } = gather(&peers.local.state).await;
+    let Reports { replicas, silent } = gather(peers).await;
     let (ranges, silent) = (pages(replicas), silent.iter().map(ToString::to_string).collect());
     RangesPage {
         ranges,
@@ -66,24 +59,16 @@ pub(super) async fn reported(peers: &Peers) -> RangesPage {
 }
 
 /// Asks every node of the cluster, or this one alone.
-pub(super) async fn gather(state: &AdminState) -> Reports {
-    let mut reports = Reports::default();
-    match state.cluster.handle() {
-        Some(handle) => {
-            for (node, answer) in handle.ask_all(AdminCommand::Ranges(RangeCommand::Show)).await {
-                // The replicas of a node that does not work have no links, so they are part of no majority.
-                match answer.filter(|_| handle.view.get().verdicts.of(node).state.works()) {
-                    Some(answer) if answer.ranges.refusal.is_none() => reports.replicas.extend(answer.ranges.replicas),
-                    _ => reports.silent.push(node),
-                }
-            }
-        }
-        None => {
-            let (sender, receiver) = oneshot::channel();
-            // The requester may have timed out.
-            state.shards.ask(RangeCommand::Show, Box::new(move |answer| drop(sender.send(answer))));
-            let answer = tokio::time::timeout(TIMEOUT, receiver).await.ok().and_then(Result::ok);
-            reports.replicas = answer.unwrap_or_default().replicas;
+pub(super) async fn gather(peers: &Peers) -> Reports {
+    let (mut reports, show) = (Reports::default(), OnRanges(RangeCommand::Show));
+    let Some(handle) = peers.local.state.cluster.handle() else {
+        return Reports { replicas: peers.call_here(show).await.unwrap_or_default().replicas, ..reports };
+    };
+    for (node, answer) in commands::ask_all(peers, show).await {
+        // The replicas of a node that does not work have no links, so they are part of no majority.
+        match answer.filter(|_| handle.view.get().verdicts.of(node).state.works()) {
+            Some(RangeAnswer { replicas, refusal: None }) => reports.replicas.extend(replicas),
+            _ => reports.silent.push(node),
         }
     }
     reports
@@ -198,23 +183,27 @@ pub(super) fn named(range: &str) -> Answer<RangeId> {
     range.parse().map_err(|_| Problem::malformed(wrong))
 }
 
+pub async fn lead_range(peers: Arc<Peers>, _: Principal, Leadership { range, node }: Leadership) -> Answer<Done> {
+    Ok(Done { detail: transfer_leadership(&peers, &range, &node).await? })
+}
+
 /// Makes another voter the leader of a range.
-pub(super) async fn transfer_leadership(state: &AdminState, range: &str, node: &str) -> Answer<String> {
+async fn transfer_leadership(peers: &Peers, range: &str, node: &str) -> Answer<String> {
     let range = named(range)?;
-    let (handle, to, status) = find(&state.cluster, node)?;
+    let (_, to, status) = find(&peers.local.state.cluster, node)?;
     if !status.is_none_or(Status::is_present) {
         return Err(Problem::conflict(format!("{to} is not running, so it cannot lead {range}")));
     }
-    let leader = leader_of(state, range).await?;
+    let leader = leader_of(peers, range).await?;
     // The target gets the command even if it leads already, so that it keeps the leadership.
-    send_command(&handle, to, RangeCommand::Lead(range, to)).await?;
+    send_command(peers, to, RangeCommand::Lead(range, to)).await?;
     if leader == to {
         return Ok(format!("{range} is led by {to} already, until a node joins or leaves"));
     }
-    send_command(&handle, leader, RangeCommand::Lead(range, to)).await?;
+    send_command(peers, leader, RangeCommand::Lead(range, to)).await?;
     let start = tokio::time::Instant::now();
     while start.elapsed() < TRANSFER_TIMEOUT {
-        if leader_of(state, range).await == Ok(to) {
+        if leader_of(peers, range).await == Ok(to) {
             return Ok(format!("{range} is led by {to}, until a node joins or leaves"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -225,8 +214,8 @@ pub(super) async fn transfer_leadership(state: &AdminState, range: &str, node: &
     )))
 }
 
-async fn leader_of(state: &AdminState, range: RangeId) -> Answer<NodeId> {
-    let Reports { mut replicas, .. } = gather(state).await;
+async fn leader_of(peers: &Peers, range: RangeId) -> Answer<NodeId> {
+    let Reports { mut replicas, .. } = gather(peers).await;
     replicas.retain(|one| one.range == range);
     match best(&replicas) {
         Some(best) if best.leads() => Ok(best.node),
@@ -236,13 +225,11 @@ async fn leader_of(state: &AdminState, range: RangeId) -> Answer<NodeId> {
 }
 
 /// Sends a command to a node. A refusal or a missing answer becomes the error.
-pub(super) async fn send_command(handle: &Handle, node: NodeId, command: RangeCommand) -> Answer<RangeAnswer> {
-    let answer = handle.command(node, AdminCommand::Ranges(command)).await;
-    let silent = || Problem::unavailable(format!("{node} has not answered: try again"));
-    let answer = answer.ok_or_else(silent)?.ranges;
-    match answer.refusal {
-        Some(why) => Err(Problem::conflict(why)),
-        None => Ok(answer),
+pub(super) async fn send_command(peers: &Peers, node: NodeId, command: RangeCommand) -> Answer<()> {
+    match commands::ask(peers, node, OnRanges(command)).await {
+        None => Err(Problem::unavailable(format!("{node} has not answered: try again"))),
+        Some(RangeAnswer { refusal: Some(why), .. }) => Err(Problem::conflict(why)),
+        Some(_) => Ok(()),
     }
 }
 

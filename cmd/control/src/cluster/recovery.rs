@@ -8,14 +8,17 @@
 
 use super::ranges::{Reports, best, gather, is_refilling, named, send_command};
 use crate::Answer;
-use crate::cells::AdminState;
-use bifro_api_types::Problem;
+use crate::calls::Peers;
+use bifro_api_types::cluster::Done;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::{Problem, ranges};
 use bifro_cluster::{Handle, View};
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
 use bifro_core::ranges::{RangeCommand, ReplicaReport};
 use bifro_core::roles::Roles;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -43,12 +46,21 @@ enum Obstacle {
     NoHost,
 }
 
+pub async fn recover_range(peers: Arc<Peers>, _: Principal, asked: ranges::Recovery) -> Answer<Done> {
+    if !asked.accept_loss {
+        let detail = "data that only the lost replicas had will be lost: set this to true";
+        return Err(Problem::invalid("accept_loss", detail));
+    }
+    Ok(Done { detail: recover(&peers, &asked.range).await? })
+}
+
 /// Recovers one range, or all that need it.
-pub(super) async fn recover(state: &AdminState, range: &str) -> Answer<String> {
+async fn recover(peers: &Peers, range: &str) -> Answer<String> {
+    let state = &peers.local.state;
     let wanted = if range == ALL { None } else { Some(named(range)?) };
     let alone = || Problem::conflict("this node is alone: its ranges have no other replicas".to_owned());
     let handle = state.cluster.handle().ok_or_else(alone)?;
-    let Reports { replicas, silent } = gather(state).await;
+    let Reports { replicas, silent } = gather(peers).await;
     if !silent.is_empty() {
         let nodes = listed(&silent);
         return Err(Problem::unavailable(format!(
@@ -61,9 +73,9 @@ pub(super) async fn recover(state: &AdminState, range: &str) -> Answer<String> {
     }
     for recovery in &recoveries {
         let Recovery { range, on, newest, .. } = *recovery;
-        send_command(handle, on, RangeCommand::Recover(range, newest)).await?;
+        send_command(peers, on, RangeCommand::Recover(range, newest)).await?;
     }
-    until_served(state, handle, &recoveries).await?;
+    until_served(peers, handle, &recoveries).await?;
     Ok(recoveries.iter().map(describe).collect::<Vec<_>>().join("\n"))
 }
 
@@ -172,10 +184,10 @@ fn restart_empty(range: RangeId, view: &View) -> Result<Recovery, Obstacle> {
 }
 
 /// Waits until all recovered ranges are served again.
-async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recovery]) -> Answer<()> {
+async fn until_served(peers: &Peers, handle: &Handle, recoveries: &[Recovery]) -> Answer<()> {
     let start = tokio::time::Instant::now();
     loop {
-        let Reports { replicas, .. } = gather(state).await;
+        let Reports { replicas, .. } = gather(peers).await;
         let is_served = |one: &Recovery| {
             replicas.iter().any(|replica| replica.range == one.range && replica.leads() && replica.held.is_some())
         };

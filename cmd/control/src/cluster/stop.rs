@@ -2,12 +2,14 @@
 
 use super::intents::{Intend, Intent, Leaving, STOP_RESERVED_FOR, decide};
 use super::nodes::{find, parse};
-use super::{Maintenance, joined, ranges};
+use super::{Maintenance, commands, joined, ranges};
 use crate::Answer;
 use crate::calls::{Call, Peers, detours};
 use crate::local::tasks::join_all;
 use crate::queues;
 use bifro_api_types::Problem;
+use bifro_api_types::cluster::{Done, NodeNames};
+use bifro_api_types::keys::Principal;
 use bifro_api_types::ranges::STRAGGLING;
 use bifro_core::ids::NodeId;
 use futures_util::future::join3;
@@ -18,11 +20,11 @@ use std::time::Duration;
 
 calls! { Maintenance: Reserve = "reserve_stop" }
 
-pub(super) async fn reserve(peers: &Peers, nodes: Vec<String>) -> Answer<String> {
+pub async fn reserve_stop(peers: Arc<Peers>, _: Principal, NodeNames { nodes }: NodeNames) -> Answer<Done> {
     if nodes.is_empty() {
         return Err(Problem::invalid("nodes", "name at least one node"));
     }
-    decide(peers, Reserve { nodes }).await
+    Ok(Done { detail: decide(&peers, Reserve { nodes }).await? })
 }
 
 /// Asks a node to decide on a stop.
@@ -63,7 +65,7 @@ async fn reserve_all(peers: &Peers, request: u64, ids: &BTreeSet<NodeId>) -> Ans
 /// Fails if a range needs one of the `stopping` nodes, once the others that are leaving have gone.
 pub(super) async fn keep_majorities(peers: &Peers, stopping: &BTreeSet<NodeId>, leaving: &Leaving) -> Answer<()> {
     let handle = joined(&peers.local.state.cluster)?;
-    let (loads, mut page, apart) = join3(handle.loads(), ranges::reported(peers), detours::apart(peers)).await;
+    let (loads, mut page, apart) = join3(commands::loads(peers), ranges::reported(peers), detours::apart(peers)).await;
     if page.has_stragglers() {
         tokio::time::sleep(STRAGGLING).await;
         page = ranges::reported(peers).await.without_stragglers(&page);

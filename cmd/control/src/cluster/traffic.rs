@@ -3,16 +3,20 @@
 use super::joined;
 use crate::Answer;
 use crate::cells::{AdminState, traffic};
+use crate::local::Local;
 use bifro_api_types::Problem;
-use bifro_api_types::cluster::{PlacePage, RulePage, TrafficPage};
+use bifro_api_types::cluster::{Done, PlacePage, RulePage, TrafficPage, TrafficRule};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Nothing;
 use bifro_cluster::View;
 use bifro_core::ids::NodeId;
 use bifro_core::traffic::{Place, Rule, Service, Traffic, TrafficError, Weights};
 use bifro_swim::Key;
+use std::sync::Arc;
 
 /// All rules and groups.
-pub(super) fn page(state: &AdminState) -> TrafficPage {
-    let Traffic { mut rules, places } = known(state);
+pub async fn list_traffic(local: Arc<Local>, _: Principal, _: Nothing) -> Answer<TrafficPage> {
+    let Traffic { mut rules, places } = known(&local.state);
     bifro_core::sort::by(&mut rules, |one, other| (one.service, &one.prefix).cmp(&(other.service, &other.prefix)));
     let rule = |Rule { service, prefix, weights }| RulePage {
         service: service.name().to_owned(),
@@ -25,18 +29,25 @@ pub(super) fn page(state: &AdminState) -> TrafficPage {
         groups: place.groups.into_iter().map(String::from).collect(),
         server_reference: place.reference.map(String::from),
     };
-    TrafficPage {
-        rules: rules.into_iter().map(rule).collect(),
-        nodes: places.into_iter().filter(is_directed).map(node).collect(),
-    }
+    let nodes = places.into_iter().filter(is_directed).map(node).collect();
+    Ok(TrafficPage { rules: rules.into_iter().map(rule).collect(), nodes })
 }
 
 fn known(state: &AdminState) -> Traffic {
     state.cluster.handle().map_or_default(|handle| traffic(&handle.view.get().records))
 }
 
+pub async fn direct_traffic(local: Arc<Local>, _: Principal, rule: TrafficRule) -> Answer<Done> {
+    if let Some(odd) = rule.groups.keys().find(|group| group.contains(|c: char| c == '=' || c.is_whitespace())) {
+        return Err(Problem::invalid("groups", format!("{odd:?} is not a valid group name")));
+    }
+    let groups = rule.groups.iter().map(|(group, weight)| format!("{group}={weight}")).collect::<Vec<_>>().join(" ");
+    let groups = (!groups.is_empty()).then_some(groups.as_str());
+    Ok(Done { detail: direct(&local.state, &rule.service, &rule.tenants, groups).await? })
+}
+
 /// Assigns tenants to groups of nodes. Without `groups`, removes the rule.
-pub(super) async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Answer<String> {
+async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Answer<String> {
     let invalid = |error: TrafficError| Problem::malformed(error.to_string());
     let service: Service = service.parse().map_err(invalid)?;
     let weights = groups.map(str::parse::<Weights>).transpose().map_err(invalid)?;

@@ -8,6 +8,9 @@ use crate::calls::{Answers, Call, Peers, remedy};
 use crate::files::spares;
 use crate::local::Local;
 use bifro_api_types::Problem;
+use bifro_api_types::cluster::Done;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Nothing;
 use bifro_core::version::FeatureLevel;
 use bifro_store::data_dir::FORMAT;
 use serde::{Deserialize, Serialize};
@@ -95,7 +98,11 @@ pub(super) async fn status(peers: &Peers) -> Option<String> {
     (ranges > 0).then(|| format!("the nodes are converting their data to format {FORMAT}; ranges left: {ranges}"))
 }
 
-pub(super) async fn finish(peers: &Peers) -> Answer<String> {
+pub async fn finish_upgrade(peers: Arc<Peers>, _: Principal, _: Nothing) -> Answer<Done> {
+    Ok(Done { detail: finish(&peers).await? })
+}
+
+async fn finish(peers: &Peers) -> Answer<String> {
     require_this_release(peers)?;
     if let Some(why) = failures(peers.call_all(ReportFormat {}).await) {
         return Err(too_early(&why));

@@ -12,7 +12,7 @@ use bifro_control::Answer;
 use bifro_control::backup::{export, restore};
 use bifro_control::calls::Peers;
 use bifro_control::clients::{connections, sessions, subscriptions, top};
-use bifro_control::cluster::{listeners, operations as cluster, rebalance, status};
+use bifro_control::cluster::{drain, listeners, nodes, ranges, rebalance, recovery, status, stop, traffic, upgrade};
 use bifro_control::history::operations as history;
 use bifro_control::keys::operations as keys;
 use bifro_control::local::Local;
@@ -136,20 +136,20 @@ fn of_queues() -> Vec<Route> {
 
 fn of_cluster() -> Vec<Route> {
     vec![
-        serve(api::cluster::route::ListNodes, cluster::list_nodes),
-        serve(api::cluster::route::DrainNode, cluster::drain_node),
-        serve(api::cluster::route::ReserveStop, cluster::reserve_stop),
-        serve(api::cluster::route::UndrainNode, cluster::undrain_node),
-        serve(api::cluster::route::RemoveNode, cluster::remove_node),
+        serve(api::cluster::route::ListNodes, nodes::list_nodes),
+        serve(api::cluster::route::DrainNode, drain::drain_node),
+        serve(api::cluster::route::ReserveStop, stop::reserve_stop),
+        serve(api::cluster::route::UndrainNode, drain::undrain_node),
+        serve(api::cluster::route::RemoveNode, nodes::remove_node),
         serve(api::cluster::route::StartRebalance, rebalance::start_rebalance),
         serve(api::cluster::route::ShowRebalance, rebalance::show_rebalance),
         serve(api::cluster::route::CancelRebalance, rebalance::cancel_rebalance),
-        serve(api::cluster::route::FinishUpgrade, cluster::finish_upgrade),
-        serve(api::ranges::route::ListRanges, cluster::list_ranges),
-        serve(api::ranges::route::LeadRange, cluster::lead_range),
-        serve(api::ranges::route::RecoverRange, cluster::recover_range),
-        serve(api::cluster::route::ListTraffic, cluster::list_traffic),
-        serve(api::cluster::route::DirectTraffic, cluster::direct_traffic),
+        serve(api::cluster::route::FinishUpgrade, upgrade::finish_upgrade),
+        serve(api::ranges::route::ListRanges, ranges::list_ranges),
+        serve(api::ranges::route::LeadRange, ranges::lead_range),
+        serve(api::ranges::route::RecoverRange, recovery::recover_range),
+        serve(api::cluster::route::ListTraffic, traffic::list_traffic),
+        serve(api::cluster::route::DirectTraffic, traffic::direct_traffic),
         serve(api::cluster::route::ListListeners, listeners::list_listeners),
     ]
 }
