@@ -61,3 +61,11 @@ pub use queues::status::Status as PartitionStatus;
 
 /// The outcome of an operation or a call.
 pub type Answer<T> = Result<T, bifro_api_types::Problem>;
+
+/// As `collect`, for a `BTreeMap` or a `BTreeSet`. Their own `collect` compiles a sort and a second way to build the
+/// tree for each type.
+fn inserted<T, C: Default + Extend<T>>(items: impl IntoIterator<Item = T>) -> C {
+    let mut collection = C::default();
+    collection.extend(items);
+    collection
+}

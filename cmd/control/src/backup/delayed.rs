@@ -18,7 +18,7 @@ use bifro_core::ports::PortError;
 use bifro_core::time::Instant;
 use bifro_core::timing::api::LONG_CALL_TIMEOUT;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ impl Call for ImportDelayed {
     async fn run(self, store: &Arc<RecordStore>) -> Answer<Vec<usize>> {
         let (shards, mut blobs) = (survey(&store.local, "").await?, RestoredBlobs::default());
         let homes = shards.iter().enumerate().flat_map(|(at, shard)| shard.served.iter().map(move |it| (it.0, at)));
-        let (homes, mut schedules) = (BTreeMap::from_iter(homes), BTreeMap::<_, (Vec<_>, Vec<_>)>::new());
+        let (homes, mut schedules) = (homes.collect::<HashMap<_, _>>(), BTreeMap::<_, (Vec<_>, Vec<_>)>::new());
         for (at, saved) in self.0.iter().enumerate() {
             let (tenant, message) = (&*saved.publisher.tenant, rebuild(&store.local, saved, &mut blobs).await?);
             let range = shards[0].placement.range_of(tenant, message.delayed.message.topic());

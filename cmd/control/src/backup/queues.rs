@@ -18,7 +18,7 @@ use bifro_config::secrets;
 use bifro_core::queue::{Entries, LogKind, PartitionId, Position, QueueSelector};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 /// Declarations on one page.
 const DECLARATIONS_PER_PAGE: usize = 200;
@@ -166,7 +166,8 @@ pub(crate) async fn restore_entries(queues: &Queues, queued: QueuedEntries) -> A
 /// The connectors that could send the messages of these entries: those of their tenants, those that they declare, and
 /// those that may be declared later for a restored backlog.
 pub(crate) fn concerned_connectors(queues: &Queues, entries: &[BackupEntry]) -> Vec<QueueKey> {
-    let (catalog, tenants) = (queues.catalog(), BTreeSet::from_iter(entries.iter().filter_map(BackupEntry::tenant)));
+    let catalog = queues.catalog();
+    let tenants: HashSet<_> = entries.iter().filter_map(BackupEntry::tenant).collect();
     let named = entries.iter().filter_map(|entry| match entry {
         BackupEntry::Queue(QueuedEntries { tenant, partition, .. }) => {
             let key = QueueKey { tenant: tenant.clone(), name: PartitionId::parse(partition)?.queue };

@@ -32,7 +32,7 @@ use bifro_core::timing::api::LONG_CALL_TIMEOUT;
 use bifro_events::{clock, message};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,8 +123,8 @@ pub(crate) async fn import(peers: &Peers, count: usize, import: impl Call<Answer
         return Err(walk::no_leader());
     }
     let hosts = if layout.hosts.is_empty() { vec![peers.me()] } else { layout.hosts };
-    let mut applied = BTreeSet::new();
-    for answer in join_all(hosts.iter().map(|host| peers.call(host, import.clone())).collect::<Vec<_>>()).await {
+    let mut applied = HashSet::new();
+    for answer in join_all(hosts.iter().map(|host| peers.call(host, import.clone()))).await {
         applied.extend(answer?);
     }
     if applied.len() == count { Ok(()) } else { Err(no_leader()) }
@@ -143,13 +143,13 @@ impl Call for Import {
         for entry in &self.0 {
             operations.extend(restoring(&store.local, entry, &mut blobs).await?);
         }
-        for tenant in operations.iter().map(|(name, _)| &name.tenant).collect::<BTreeSet<_>>() {
+        for tenant in operations.iter().map(|(name, _)| &name.tenant).collect::<HashSet<_>>() {
             store.enforcer.introduce(tenant).await?;
         }
         let mut outcomes = Vec::new();
         for chunk in operations.chunks(SENT_AT_ONCE) {
             let sent = chunk.iter().map(|(name, op)| operate(&store.local, &session_key(&store.local, name), op));
-            outcomes.extend(join_all(Vec::from_iter(sent)).await);
+            outcomes.extend(join_all(sent).await);
         }
         let mut applied = Vec::new();
         for (at, (outcome, (name, _))) in outcomes.into_iter().zip(&operations).enumerate() {
@@ -234,7 +234,7 @@ async fn restore_page(queues: &Queues, page: RestoredPage) -> Answer<Changed> {
 async fn restore_records(queues: &Queues, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
     let declared = Vec::from_iter(records.iter().filter_map(|record| Some(QueueKey::parse(&record.key)?.0)));
     let unanswered = replication::write(&queues.store, records).await?;
-    let outcomes = join_all(Vec::from_iter(declared.iter().map(|key| queues::establish(queues, key)))).await;
+    let outcomes = join_all(declared.iter().map(|key| queues::establish(queues, key))).await;
     // A node without a disk has no queues, and takes the rest of the backup.
     outcomes.into_iter().filter_map(Result::err).find(Problem::is_temporary).map_or(Ok(unanswered), Err)
 }

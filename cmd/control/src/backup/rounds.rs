@@ -16,7 +16,7 @@ use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{TenantIdx, keyed_hash};
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ impl Round {
 async fn fingerprint(peers: &Peers, only: Option<&str>) -> Answer<(u64, Option<String>)> {
     let answers = peers.call_all(CountHandBacks(only.map(str::to_owned))).await.answers;
     let ranges = answers.iter().filter_map(|(_, counted)| counted.replicated).max().unwrap_or(0);
-    let served: BTreeSet<u16> = answers.iter().flat_map(|(_, counted)| counted.served.iter().copied()).collect();
+    let served: HashSet<u16> = answers.iter().flat_map(|(_, counted)| counted.served.iter().copied()).collect();
     if served.len() < usize::from(ranges) {
         return Err(no_leader());
     }

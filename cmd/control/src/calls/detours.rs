@@ -13,7 +13,7 @@ use bifro_swim::Announcement;
 use futures_util::future::select_ok;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -59,7 +59,7 @@ impl Call for Unreached {
         let tests = others
             .filter_map(|member| Some((member.id.0, member.remote?)))
             .map(|(id, to)| async move { peers.send(&to, ping(peers)).await.is_err().then_some(id) });
-        Ok(join_all(Vec::from_iter(tests)).await.into_iter().flatten().collect())
+        Ok(join_all(tests).await.into_iter().flatten().collect())
     }
 }
 
@@ -67,11 +67,13 @@ impl Call for Unreached {
 pub(crate) async fn apart(peers: &Peers) -> Vec<(String, String)> {
     let members = peers.members().0.into_iter();
     let asked = members.map(|member| async move { Some((member.id.0, peers.call(&member, Unreached {}).await.ok()?)) });
-    let answers = BTreeMap::from_iter(join_all(Vec::from_iter(asked)).await.into_iter().flatten());
+    let answers: HashMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
     let pairs =
         answers.iter().flat_map(|(&one, others)| others.iter().map(move |&other| (one.min(other), one.max(other))));
-    let pairs =
-        BTreeSet::from_iter(pairs.filter(|(one, other)| answers.contains_key(one) && answers.contains_key(other)));
+    let mut pairs =
+        Vec::from_iter(pairs.filter(|(one, other)| answers.contains_key(one) && answers.contains_key(other)));
+    bifro_core::sort::ascending(&mut pairs);
+    pairs.dedup();
     pairs.into_iter().map(|(one, other)| (NodeId(one).to_string(), NodeId(other).to_string())).collect()
 }
 

@@ -5,6 +5,7 @@
 
 use super::{Call, Member, Peers};
 use crate::Answer;
+use crate::inserted;
 use crate::local::Local;
 use bifro_api_types::request::Paging;
 use bifro_api_types::{Page, Problem, Unanswered};
@@ -146,7 +147,7 @@ pub(crate) async fn read_layout(peers: &Peers) -> Layout {
 pub(crate) async fn read_layout_from(peers: &Peers, sessions_min: u64) -> Layout {
     let listed = peers.call_all(ListParts {}).await;
     let ranges = listed.answers.iter().filter_map(|(_, node)| node.replicated).max().unwrap_or(0);
-    let mut parts: BTreeMap<_, _> = (0..ranges).map(|range| (Part::Range { range, node: None }, None)).collect();
+    let mut parts: BTreeMap<_, _> = inserted((0..ranges).map(|range| (Part::Range { range, node: None }, None)));
     let mut hosts = Vec::new();
     for (member, Parts { shards, replicated, served }) in listed.answers {
         let node = member.id.0;

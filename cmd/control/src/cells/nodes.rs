@@ -6,10 +6,10 @@ use bifro_core::ids::NodeId;
 use bifro_core::traffic::Place;
 use bifro_health::Verdict;
 use bifro_swim::{Announcement, Health, Member, Peer, Status};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 /// This node's view of the cluster, with the loads that are known.
-pub(crate) fn page(cell: &ClusterCell, loads: &BTreeMap<NodeId, LoadPage>) -> ClusterPage {
+pub(crate) fn page(cell: &ClusterCell, loads: &HashMap<NodeId, LoadPage>) -> ClusterPage {
     let Some(handle) = cell.handle() else { return ClusterPage { cluster: None, local: None, nodes: Vec::new() } };
     let view = handle.view.get();
     let places = traffic(&view.records).places;

@@ -5,6 +5,7 @@
 //! range at all, or is still starting.
 
 use super::AdminState;
+use crate::inserted;
 use bifro_access::lock;
 use bifro_cluster::View;
 use bifro_core::ids::NodeId;
@@ -93,7 +94,7 @@ impl AdminState {
         let Some(view) = self.cluster.view() else { return };
         if self.unled().is_empty() {
             let evicted = view.judged_members().filter(|member| member.evicted);
-            *lock(&self.readiness.reach.replaced) = Some(evicted.map(|member| member.announcement.id).collect());
+            *lock(&self.readiness.reach.replaced) = Some(inserted(evicted.map(|member| member.announcement.id)));
         }
     }
 

@@ -15,7 +15,7 @@ use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_core::timing::{ADMIN_COMMAND_TIMEOUT, ADMIN_QUERY_TIMEOUT};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -121,15 +121,16 @@ pub(super) async fn ask<C: v0_5::Command>(peers: &Peers, node: NodeId, call: C) 
     ask_within(peers, &member, call, ADMIN_COMMAND_TIMEOUT).await
 }
 
-/// The answer of each running node, if it comes soon.
-pub(super) async fn ask_all<C: v0_5::Command>(peers: &Peers, call: C) -> BTreeMap<NodeId, Option<C::Answer>> {
-    let members = peers.running();
+/// The answer of each running node, if it comes soon, in the order of their ids.
+pub(super) async fn ask_all<C: v0_5::Command>(peers: &Peers, call: C) -> Vec<(NodeId, Option<C::Answer>)> {
+    let mut members = peers.running();
+    bifro_core::sort::by_key(&mut members, |member| member.id);
     let answers =
         join_all(members.iter().map(|member| ask_within(peers, member, call.clone(), ADMIN_QUERY_TIMEOUT))).await;
     members.iter().map(|member| member.id).zip(answers).collect()
 }
 
 /// The load of each node that answers soon.
-pub(super) async fn loads(peers: &Peers) -> BTreeMap<NodeId, Load> {
+pub(super) async fn loads(peers: &Peers) -> HashMap<NodeId, Load> {
     ask_all(peers, ReportLoad {}).await.into_iter().filter_map(|(node, load)| Some((node, load?))).collect()
 }

@@ -10,6 +10,7 @@ use super::stop::keep_majorities;
 use crate::Answer;
 use crate::calls::{Call, Peers};
 use crate::cells::{ClusterCell, traffic};
+use crate::inserted;
 use crate::queues;
 use bifro_api_types::Problem;
 use bifro_api_types::cluster::{Done, LoadPage, NodeName};
@@ -20,7 +21,7 @@ use bifro_core::roles::Roles;
 use bifro_core::spread::REPLICAS;
 use bifro_swim::{Announcement, Status};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ async fn check_and_start(
     handle: &Handle,
     id: NodeId,
     request: u64,
-) -> Answer<(Load, BTreeMap<NodeId, Load>)> {
+) -> Answer<(Load, HashMap<NodeId, Load>)> {
     // A frozen node would obey the command whenever it wakes.
     let silent = || Problem::unavailable(format!("{id} does not answer, so its drain was not started: try again"));
     if Intend::Add(request, Intent::Drain).send(peers, id).await.is_err() {
@@ -106,7 +107,7 @@ async fn check_and_start(
     loads.retain(|&node, _| leaving.stays(node));
     if !before.is_draining {
         refuse_last(&view, id, &loads)?;
-        let stopping: BTreeSet<_> = leaving.stopping().filter(|&node| node != id).collect();
+        let stopping: BTreeSet<_> = inserted(leaving.stopping().filter(|&node| node != id));
         if let Some(other) = stopping.first().filter(|_| before.page.replicas > 0) {
             keep_majorities(peers, &stopping, &leaving).await.map_err(|Problem { detail, .. }| {
                 Problem::conflict(format!("{other} is about to stop, so drain {id} when it is back: {detail}"))
@@ -118,7 +119,7 @@ async fn check_and_start(
 }
 
 /// The number of nodes other than `id` that have `role`, work, and are not draining. `None` if `id` lacks the role.
-fn others_with(view: &View, id: NodeId, role: Roles, loads: &BTreeMap<NodeId, Load>) -> Option<usize> {
+fn others_with(view: &View, id: NodeId, role: Roles, loads: &HashMap<NodeId, Load>) -> Option<usize> {
     let members = view.members.iter().map(|member| &member.announcement).chain([&view.me]);
     let (own, others): (Vec<_>, Vec<_>) =
         members.filter(|node| node.duties.roles.has(role)).partition(|node| node.id == id);
@@ -128,7 +129,7 @@ fn others_with(view: &View, id: NodeId, role: Roles, loads: &BTreeMap<NodeId, Lo
 }
 
 /// Refuses to drain the last node that stores sessions, accepts clients, or keeps retained messages.
-fn refuse_last(view: &View, id: NodeId, loads: &BTreeMap<NodeId, Load>) -> Answer<()> {
+fn refuse_last(view: &View, id: NodeId, loads: &HashMap<NodeId, Load>) -> Answer<()> {
     let duties = [
         (Roles::INBOX, "replicas of persistent sessions"),
         (Roles::MQTT, "clients"),

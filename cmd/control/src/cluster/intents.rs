@@ -16,7 +16,7 @@ use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
 use bifro_core::timing::api::DRAIN_STARTED_WITHIN;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ pub(super) enum Intent {
 #[derive(Debug, Default)]
 pub(super) struct Intents {
     /// Each with its end, by the random number of its request.
-    open: Mutex<BTreeMap<u64, (Intent, Instant)>>,
+    open: Mutex<HashMap<u64, (Intent, Instant)>>,
     /// Held while this node decides on a request.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
@@ -91,7 +91,7 @@ impl Intend {
 }
 
 /// What the live nodes say of their intents.
-pub(super) struct Leaving(BTreeMap<NodeId, Answer<Option<Intent>>>);
+pub(super) struct Leaving(Vec<(NodeId, Answer<Option<Intent>>)>);
 
 impl Leaving {
     pub(super) async fn ask(peers: &Peers) -> Self {
@@ -99,12 +99,12 @@ impl Leaving {
         for member in peers.members_in_any_state().0 {
             asked.push(async move { (member.id, peers.call(&member, Intend::Read).await) });
         }
-        Self(join_all(asked).await.into_iter().collect())
+        Self(join_all(asked).await)
     }
 
     /// Whether a node can be relied on.
     pub(super) fn stays(&self, id: NodeId) -> bool {
-        matches!(self.0.get(&id), Some(Ok(None)))
+        self.0.contains(&(id, Ok(None)))
     }
 
     /// The nodes with any intent.

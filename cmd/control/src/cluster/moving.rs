@@ -5,7 +5,7 @@ use crate::calls::{Call, Peers};
 use crate::local::Local;
 use bifro_api_types::ranges::{Moving, RangePage, RangesPage};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,8 +48,8 @@ pub(super) async fn of(peers: &Peers, page: &RangesPage) -> Option<Moving> {
     estimate(page, &live, &progress)
 }
 
-fn estimate(page: &RangesPage, live: &[String], progress: &BTreeMap<String, Progress>) -> Option<Moving> {
-    let (mut replicas, mut by_leader) = (0, BTreeMap::<_, u64>::new());
+fn estimate(page: &RangesPage, live: &[String], progress: &HashMap<String, Progress>) -> Option<Moving> {
+    let (mut replicas, mut by_leader) = (0, HashMap::<_, u64>::new());
     for range in &page.ranges {
         for learner in range.learners.iter().filter(|learner| live.contains(learner)) {
             replicas += 1;

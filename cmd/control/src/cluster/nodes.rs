@@ -14,7 +14,7 @@ use bifro_cluster::Handle;
 use bifro_core::ids::NodeId;
 use bifro_core::ranges::ReplicaReport;
 use bifro_swim::Status;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub async fn list_nodes(peers: Arc<Peers>, _: Principal, query: NodesQuery) -> A
     if state.seeds.is_some() && !state.cluster.has_joined() {
         return Err(Problem::unavailable("the node has not joined its cluster yet: /foundedz and /readyz say more"));
     }
-    let loads = if query.loads == Some(false) { BTreeMap::new() } else { commands::loads(&peers).await };
+    let loads = if query.loads == Some(false) { HashMap::new() } else { commands::loads(&peers).await };
     Ok(page(&state.cluster, &loads.into_iter().map(|(id, load)| (id, load.page)).collect()))
 }
 

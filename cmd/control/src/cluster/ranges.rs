@@ -19,7 +19,7 @@ use bifro_core::timing::ELECTION_TIMEOUT;
 use bifro_core::timing::api::TRANSFER_TIMEOUT;
 use bifro_swim::Status;
 use futures_util::future::join4;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -152,7 +152,7 @@ fn replica_page(one: &ReplicaReport, best: &ReplicaReport) -> ReplicaPage {
 
 /// Describes the health of a range. `best` is its most up-to-date replica.
 fn health(best: &ReplicaReport, replicas: &[ReplicaReport]) -> String {
-    let here: BTreeSet<NodeId> = replicas.iter().map(|one| one.node).collect();
+    let here: HashSet<NodeId> = replicas.iter().map(|one| one.node).collect();
     let is_voter = |one: &&ReplicaReport| best.voters.contains(&one.node) || is_refilling(best);
     let refilling = replicas.iter().filter(is_voter).filter(|one| is_refilling(one));
     let mut wrong: Vec<_> = refilling.map(|one| format!("{} lacks data and waits to be refilled", one.node)).collect();

@@ -9,6 +9,7 @@
 use super::ranges::{Reports, best, gather, is_refilling, named, send_command};
 use crate::Answer;
 use crate::calls::Peers;
+use crate::inserted;
 use bifro_api_types::cluster::Done;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{Problem, ranges};
@@ -98,7 +99,7 @@ fn plan(
     unled: &[RangeId],
     view: &View,
 ) -> Answer<Vec<Recovery>> {
-    let mut ranges: BTreeMap<RangeId, Vec<ReplicaReport>> = unled.iter().map(|range| (*range, Vec::new())).collect();
+    let mut ranges: BTreeMap<RangeId, Vec<ReplicaReport>> = inserted(unled.iter().map(|range| (*range, Vec::new())));
     for report in replicas {
         ranges.entry(report.range).or_default().push(report);
     }
@@ -156,7 +157,7 @@ fn recovery(range: RangeId, replicas: &[ReplicaReport], view: &View) -> Result<R
     // A missing learner may have committed entries that the survivors lack.
     let members = best.voters.iter().chain(&best.outgoing).chain(&best.learners);
     let missing = members.filter(|node| !here(node) && !is_lost(**node));
-    let missing: BTreeSet<NodeId> = missing.copied().collect();
+    let missing: BTreeSet<NodeId> = inserted(missing.copied());
     if !missing.is_empty() {
         return Err(Obstacle::Expected(missing));
     }
@@ -174,7 +175,7 @@ fn recovery(range: RangeId, replicas: &[ReplicaReport], view: &View) -> Result<R
 fn restart_empty(range: RangeId, view: &View) -> Result<Recovery, Obstacle> {
     let away = view.members.iter().filter(|member| !member.status.is_present() && !member.is_expelled());
     let hosts = away.filter(|member| member.announcement.duties.roles.has(Roles::INBOX));
-    let expected: BTreeSet<NodeId> = hosts.map(|member| member.announcement.id).collect();
+    let expected: BTreeSet<NodeId> = inserted(hosts.map(|member| member.announcement.id));
     if !expected.is_empty() {
         return Err(Obstacle::Expected(expected));
     }

@@ -22,7 +22,7 @@ use bifro_core::settings::Resource;
 use bifro_events::clock;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl Examiner {
 fn keep_fullest(quotas: &mut Vec<QuotaUse>) {
     let share = |quota: &QuotaUse| quota.used as f64 / quota.limit as f64;
     bifro_core::sort::by(quotas, |one, other| share(other).total_cmp(&share(one)));
-    let mut known = BTreeSet::new();
+    let mut known = HashSet::new();
     quotas.retain(|quota| known.len() < QUOTAS_MAX && known.insert((quota.tenant.clone(), quota.key.clone())));
 }
 
@@ -188,7 +188,7 @@ pub async fn status(history: &History, who: &Principal) -> Status {
     keep_fullest(&mut quotas);
     keep_worst(&mut queues);
     backlogs::keep_fullest(&mut sessions);
-    let nodes = nodes::page(&history.local.state.cluster, &BTreeMap::new()).nodes;
+    let nodes = nodes::page(&history.local.state.cluster, &HashMap::new()).nodes;
     let clients_of = |id: &str| by_node.iter().find(|of| of.node == id).map(|of| of.figures.clients);
     let is_rebalance_due = rebalance::is_due(&history.local, clients_of);
     Status {

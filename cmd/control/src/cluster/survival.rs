@@ -1,9 +1,10 @@
 //! Which failures the ranges of persistent sessions would survive, by what their replicas report now.
 
 use crate::cells::traffic;
+use crate::inserted;
 use bifro_api_types::ranges::{RangePage, RangesPage, Survival};
 use bifro_cluster::View;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The nodes of each zone.
 type Zones = BTreeMap<String, Vec<String>>;
@@ -19,7 +20,7 @@ pub(super) fn zones(view: &View) -> Zones {
 }
 
 pub(super) fn of(page: &RangesPage, zones: &Zones) -> Survival {
-    let voters: BTreeSet<&str> = page.of_sessions().flat_map(RangePage::all_voters).collect();
+    let voters: BTreeSet<&str> = inserted(page.of_sessions().flat_map(RangePage::all_voters));
     let answers = |node: &str| page.of_sessions().flat_map(|range| &range.replicas).any(|replica| replica.node == node);
     let why = |what: String, nodes: &[&str]| {
         let hit = page.needing(nodes);
@@ -52,7 +53,7 @@ pub(super) fn of(page: &RangesPage, zones: &Zones) -> Survival {
 
 /// Such names count as two zones, although they are probably one.
 fn same_but_for_case(zones: &Zones, voters: &BTreeSet<&str>) -> Option<String> {
-    let mut names = BTreeMap::new();
+    let mut names = HashMap::new();
     let mut in_use = zones.iter().filter(|(_, nodes)| nodes.iter().any(|node| voters.contains(&**node)));
     let (one, other) = in_use.find_map(|(zone, _)| Some((names.insert(zone.to_ascii_lowercase(), zone)?, zone)))?;
     Some(format!("the names {one} and {other} differ only in case: correct cluster.zone"))

@@ -3,6 +3,7 @@
 use super::joined;
 use crate::Answer;
 use crate::cells::{AdminState, traffic};
+use crate::inserted;
 use crate::local::Local;
 use bifro_api_types::Problem;
 use bifro_api_types::cluster::{Done, PlacePage, RulePage, TrafficPage, TrafficRule};
@@ -21,7 +22,7 @@ pub async fn list_traffic(local: Arc<Local>, _: Principal, _: Nothing) -> Answer
     let rule = |Rule { service, prefix, weights }| RulePage {
         service: service.name().to_owned(),
         tenants: String::from(prefix),
-        groups: weights.iter().map(|(group, weight)| (group.to_owned(), weight)).collect(),
+        groups: inserted(weights.iter().map(|(group, weight)| (group.to_owned(), weight))),
     };
     let is_directed = |(_, place): &(NodeId, Place)| !place.groups.is_empty() || place.reference.is_some();
     let node = |(id, place): (NodeId, Place)| PlacePage {

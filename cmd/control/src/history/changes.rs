@@ -3,7 +3,7 @@
 use bifro_api_types::cluster::NodePage;
 use bifro_api_types::status::{Change, What};
 use bifro_events::clock;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 /// Changes of each of the three kinds that a node keeps, so that a flood of one kind leaves the others.
 const KEPT: usize = 256;
@@ -15,9 +15,9 @@ pub struct Changes {
     leads: VecDeque<Change>,
     requests: VecDeque<Change>,
     /// State and number of starts of each node.
-    nodes: BTreeMap<String, (String, u32)>,
+    nodes: HashMap<String, (String, u32)>,
     leaderless: usize,
-    led: BTreeSet<u16>,
+    led: HashSet<u16>,
 }
 
 fn push(changes: &mut VecDeque<Change>, what: What) {
@@ -61,7 +61,7 @@ impl Changes {
         }
     }
 
-    pub(super) fn see_led(&mut self, node: String, led: BTreeSet<u16>) {
+    pub(super) fn see_led(&mut self, node: String, led: HashSet<u16>) {
         let ranges = led.difference(&self.led).count();
         self.led = led;
         if ranges > 0 {

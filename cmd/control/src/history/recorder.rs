@@ -5,6 +5,7 @@ use crate::Answer;
 use crate::calls::Call;
 use crate::calls::walk::ListParts;
 use crate::cells::nodes;
+use crate::inserted;
 use crate::local::Local;
 use crate::local::tasks::spawn;
 use crate::tenants::figures::Count;
@@ -17,7 +18,7 @@ use bifro_core::timing::FAILOVER;
 use bifro_events::clock;
 use bifro_events::reports::refusals::is_refusal;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -62,7 +63,7 @@ fn sample_between(before: &Reading, now: &Reading) -> Sample {
 pub(crate) struct Recording {
     readings: VecDeque<Reading>,
     /// The sessions of each range, as its leader has last reported them. Without a leader nobody can count them.
-    sessions: BTreeMap<RangeId, u64>,
+    sessions: HashMap<RangeId, u64>,
 }
 
 impl Recording {
@@ -108,7 +109,7 @@ pub(crate) async fn record(history: Arc<History>) {
             spawn(record_ranges(history.clone(), step));
         }
         let (nodes, leaderless) =
-            (nodes::page(&history.local.state.cluster, &BTreeMap::new()).nodes, leaderless(&history));
+            (nodes::page(&history.local.state.cluster, &HashMap::new()).nodes, leaderless(&history));
         {
             let mut changes = lock(&history.changes);
             changes.see_nodes(&nodes);
@@ -171,7 +172,7 @@ pub(crate) fn recent_refusals(history: &History) -> BTreeMap<String, RefusalCoun
         let count = RefusalCount { last_minute: since(MINUTE), last_hour: since(HOUR) };
         (count.last_hour > 0).then(|| (kind.to_owned(), count))
     };
-    refusal_counts(&history.local).enumerate().filter_map(count).collect()
+    inserted(refusal_counts(&history.local).enumerate().filter_map(count))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_events::clock;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SystemRandom, generate};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -131,7 +131,7 @@ pub struct ApiKeys {
     /// False without `admin.bind`. Such a node cannot have `[admin.oidc]`, so it does not judge sign-ins.
     serves_dashboard: bool,
     /// When each key was last used here, by id.
-    used_at: Mutex<BTreeMap<String, Timestamp>>,
+    used_at: Mutex<HashMap<String, Timestamp>>,
 }
 
 impl ApiKeys {

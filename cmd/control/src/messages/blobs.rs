@@ -15,7 +15,7 @@ use bifro_core::ids::keyed_hash;
 use bifro_core::message::{Message, MessageView};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::message;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// A large payload for a backup.
@@ -46,7 +46,7 @@ pub(crate) async fn show(local: &Local, view: MessageView<'_>, bytes_max: usize)
 
 /// The blobs that this node has stored for one page of a backup.
 #[derive(Debug, Default)]
-pub(crate) struct RestoredBlobs(BTreeSet<BlobId>);
+pub(crate) struct RestoredBlobs(HashSet<BlobId>);
 
 impl RestoredBlobs {
     /// Rebuilds a message. A node that cannot store its blob keeps the payload inside it.

@@ -19,7 +19,7 @@ use bifro_events::clock;
 use bifro_events::message::{self, publisher};
 use bifro_mqtt::session::Published;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ impl Call for CountReceivers {
             let (clean, first) = (shards.iter().map(|shard| shard.clean).sum(), shards.swap_remove(0));
             Ok((clean, first.persistent, 0, first.groups))
         };
-        join_all(self.0.iter().map(count).collect::<Vec<_>>()).await.into_iter().collect()
+        join_all(self.0.iter().map(count)).await.into_iter().collect()
     }
 }
 
@@ -124,14 +124,14 @@ async fn outgoing(local: &Local, who: &Principal, new: NewMessage, can: &mut Opt
 /// All go through one shard, which keeps the order within each topic.
 async fn deliver(peers: &Peers, messages: &[Outgoing]) -> Vec<Receipt> {
     let target = |one: &Outgoing| (one.client.tenant.to_string(), one.topic.clone());
-    let targets: Vec<_> = messages.iter().map(target).collect::<BTreeSet<_>>().into_iter().collect();
+    let targets: Vec<_> = messages.iter().map(target).collect::<HashSet<_>>().into_iter().collect();
     let counts = count_receivers(peers, CountReceivers(targets.clone())).await.unwrap_or_default();
-    let receivers: BTreeMap<_, _> = targets.into_iter().zip(counts).collect();
+    let receivers: HashMap<_, _> = targets.into_iter().zip(counts).collect();
     let send = |one: &Outgoing| {
         let (client, message) = (one.client.clone(), one.message.clone());
         peers.local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
     };
-    let outcomes = join_all(messages.iter().map(send).collect::<Vec<_>>()).await;
+    let outcomes = join_all(messages.iter().map(send)).await;
     let receipt = |(message, outcome): (&Outgoing, _)| Receipt {
         due_at: message.due_at,
         receivers: receivers.get(&target(message)).copied(),

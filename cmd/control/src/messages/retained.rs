@@ -149,8 +149,7 @@ pub(crate) async fn scan_retained(
     let scan = &RetainedScan { tenant: tenant.idx, filter: filter.map(Box::from), from, limit };
     let ask =
         |shard| local.shards.slice(shard, |reply| AdminCommand::Store(StoreCommand::Retained(scan.clone(), reply)));
-    let slices =
-        join_all(local.shards.all().map(ask).collect::<Vec<_>>()).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let slices = join_all(local.shards.all().map(ask)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let next = slices.iter().filter_map(|slice| slice.next.clone()).min();
     let mut items: Vec<_> = slices.into_iter().flat_map(|slice| slice.items).collect();
     items.retain(|item| next.as_deref().is_none_or(|next| item.0.message.view().topic < next));

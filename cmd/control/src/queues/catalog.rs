@@ -9,6 +9,7 @@
 //! Until a node is removed, only that node withdraws its declaration, so a queue goes on while the node is away. A
 //! withdrawn declaration is `false`. Of several declarations of one queue, the newest holds.
 
+use crate::inserted;
 use crate::local::Local;
 use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
 use bifro_api_types::connectors::ConnectorConfig;
@@ -20,7 +21,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;
 use bifro_events::clock;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::Arc;
 
@@ -142,7 +143,7 @@ impl Catalog {
     pub(super) fn renewed(&self, local: &Local, directory: &Directory) -> Self {
         let digest = Some(directory.digest());
         let queues = directory.read(RECORDS, "", |all| {
-            let mut records = BTreeMap::<_, Vec<_>>::new();
+            let mut records = HashMap::<_, Vec<_>>::new();
             for (key, record) in all.filter_map(|record| Some((QueueKey::parse(&record.key)?.0, record))) {
                 records.entry(key).or_default().push(record);
             }
@@ -151,7 +152,7 @@ impl Catalog {
                 let kept = self.queues.get(&key).filter(|known| known.stamp == stamp).cloned();
                 (key, kept.unwrap_or_else(|| Arc::new(Known::of(local, records, stamp))))
             };
-            records.into_iter().map(renew).collect()
+            inserted(records.into_iter().map(renew))
         });
         Self { digest, queues }
     }

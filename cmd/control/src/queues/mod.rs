@@ -26,6 +26,7 @@ mod workers;
 use crate::Answer;
 use crate::calls::{Peers, Served, joined};
 use crate::cells::Phase;
+use crate::inserted;
 use crate::local::Local;
 use crate::local::tasks::spawn;
 use crate::records::accounts::Writers;
@@ -279,7 +280,7 @@ impl Queues {
 
 pub(crate) fn file_of(loaded: &Loaded) -> BTreeMap<QueueKey, Definition> {
     let keyed = |definition: Definition| Some((QueueKey::of(&definition.shape().ok()?), definition));
-    loaded.queues.definitions().filter_map(keyed).collect()
+    inserted(loaded.queues.definitions().filter_map(keyed))
 }
 
 pub fn random() -> u64 {

@@ -5,6 +5,7 @@ use super::{QueueKey, Queues};
 use crate::Answer;
 use crate::calls::walk::{RETRY_PAUSE, no_leader};
 use crate::calls::{Call, Member, Peers};
+use crate::inserted;
 use bifro_api_types::Problem;
 use bifro_broker::AdminCommand;
 use bifro_core::admin::StoreCommand;
@@ -18,7 +19,7 @@ use bifro_core::timing::api::{SHARD_TIMEOUT, WORK_TIMEOUT};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -45,7 +46,7 @@ impl PartitionKey {
 #[derive(Debug)]
 pub(super) struct Led {
     placement: Placement,
-    pub(super) ranges: BTreeSet<RangeIdx>,
+    pub(super) ranges: HashSet<RangeIdx>,
     pub(super) partitions: BTreeMap<PartitionKey, PartitionReport>,
     pub(super) is_space_low: bool,
 }
@@ -58,7 +59,7 @@ impl Led {
         let ranges = shards.iter().flat_map(|shard| shard.served.iter().copied()).collect();
         let is_space_low = shards.iter().any(|shard| shard.is_space_low);
         let keyed = |it: PartitionReport| (PartitionKey { tenant: it.tenant.to_string(), id: it.id.clone() }, it);
-        let partitions = shards.into_iter().flat_map(|shard| shard.partitions).map(keyed).collect();
+        let partitions = inserted(shards.into_iter().flat_map(|shard| shard.partitions).map(keyed));
         Ok(Self { placement, ranges, partitions, is_space_low })
     }
 

@@ -12,7 +12,7 @@ use bifro_access::lock;
 use bifro_core::ids::NodeId;
 use bifro_core::queue::{PartitionOp, PartitionReport, Pool, Stake, Usage};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 /// A partition is reported from this fraction of its share on, so that healthy queues cause no traffic.
@@ -66,7 +66,9 @@ impl Pools {
     fn count_other_nodes(&self, led: &Led) {
         let (others, mut sums) = (lock(&self.others), HashMap::<_, Usage>::new());
         let reported = others.values().flat_map(|node| &node.partitions).map(|(partition, usage)| (partition, usage));
-        for (partition, usage) in BTreeMap::from_iter(reported.filter(|(partition, _)| !led.is_home_of(partition))) {
+        for (partition, usage) in
+            HashMap::<_, _>::from_iter(reported.filter(|(partition, _)| !led.is_home_of(partition)))
+        {
             sums.entry(first_of(partition)).or_default().iter_mut().zip(usage).for_each(|(sum, bytes)| *sum += bytes);
         }
         lock(&self.all).retain(|first, (pool, stake)| {

@@ -17,7 +17,7 @@ use bifro_core::queue::{
     Batch, Entries, EntryId, Note, PartitionEntry, PartitionId, PartitionOp, PartitionOutcome, Position,
 };
 use bifro_mqtt::topic::filter_matches;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ pub(super) struct Replay {
 #[derive(Debug, Default)]
 pub(super) struct Walk {
     /// What is left to read of each partition.
-    left: BTreeMap<PartitionId, Range<Position>>,
+    left: HashMap<PartitionId, Range<Position>>,
     /// Entries that have been read, and wait for their partition of the target.
     copies: VecDeque<(PartitionId, Entries)>,
     count: u64,

@@ -6,10 +6,11 @@ use super::Queues;
 use super::partitions::{PartitionKey, operate, read};
 use super::status::survey_whole;
 use crate::Answer;
+use crate::inserted;
 use bifro_api_types::Problem;
 use bifro_core::queue::{Entries, EntryId, LogKind, PartitionOp, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::ops::{Range, RangeInclusive};
 use std::time::Instant;
 
@@ -33,7 +34,7 @@ impl Index {
         while self.end.messages < tail.messages
             && let Some(batch) = read(&queues.peers, partition, kind, self.end).await?
         {
-            let mut bounds = BTreeMap::new();
+            let mut bounds = HashMap::new();
             for (entry, behind) in batch.iter() {
                 let (least, greatest) = bounds.entry(entry.id.incarnation).or_insert((entry.id, entry.id));
                 (*least, *greatest, self.end) = (entry.id.min(*least), entry.id.max(*greatest), behind);
@@ -51,7 +52,7 @@ pub(crate) async fn restore(queues: &Queues, partition: &PartitionKey, kind: Log
     let revision = queues.catalog().revision(&partition.queue());
     let mut index = queues.restores.open((partition.clone(), kind, revision)).await;
     index.catch_up(queues, partition, kind).await?;
-    let mut missing = BTreeSet::from_iter(entries.iter().map(|entry| entry.id));
+    let mut missing: BTreeSet<_> = inserted(entries.iter().map(|entry| entry.id));
     for (places, ids) in &index.batches {
         let mut from = places.start;
         while from < places.end

@@ -6,6 +6,7 @@ use super::{QueueKey, Queues};
 use crate::Answer;
 use crate::calls::Call;
 use crate::calls::walk::{RETRY_PAUSE, no_leader};
+use crate::inserted;
 use bifro_access::lock;
 use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState, SampleMessage};
 use bifro_api_types::status::{QueueTrouble, TroubledQueue};
@@ -19,7 +20,7 @@ use bifro_core::timing::FAILOVER;
 use bifro_events::clock;
 use bifro_mqtt::topic::filter_matches;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -168,10 +169,10 @@ pub(crate) struct Survey {
 pub(crate) async fn survey(queues: &Queues, which: QueueSelector) -> Survey {
     let catalog = queues.catalog();
     let declared = catalog.declared().map(|(key, _)| key).filter(|key| which.has(&key.tenant, &key.name));
-    let mut found: BTreeMap<_, _> = declared.map(|key| (key.clone(), Vec::new())).collect();
+    let mut found: BTreeMap<_, _> = inserted(declared.map(|key| (key.clone(), Vec::new())));
     let (nodes, unanswered) = queues.peers.call_all(ReportPartitions(which)).await.split();
     let (ranges, all): (Vec<_>, Vec<_>) = nodes.unzip();
-    let answered = BTreeSet::from_iter(ranges.into_iter().flatten()).len();
+    let answered = HashSet::<_>::from_iter(ranges.into_iter().flatten()).len();
     let is_whole = queues.placement.get().is_some_and(|placement| answered == usize::from(placement.ranges));
     // A deposed leader may not know yet. It has no newer declaration and no more messages than its successor.
     let mut all = Vec::from_iter(all.into_iter().flatten());

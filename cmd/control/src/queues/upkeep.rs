@@ -13,7 +13,7 @@ use crate::calls::walk::{RETRY_PAUSE, no_leader};
 use crate::local::tasks::{join_all, join_limited};
 use bifro_core::queue::{PartitionOp, PartitionReport, Terms};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,7 @@ impl Call for DeclareQueue {
             declare(queues, &led, partition.clone(), terms.clone()).await?;
             declare(queues, &led, partition.clone(), terms).await.map(|()| partition.id.share.index)
         };
-        let declared = join_all(Vec::from_iter(wanted(known, &led).map(declare))).await;
+        let declared = join_all(wanted(known, &led).map(declare)).await;
         queues.wake.notify_one();
         declared.into_iter().collect()
     }
@@ -73,14 +73,14 @@ impl Call for DeclareQueue {
 
 /// Returns when all partitions of a queue have its terms, so that it gets every message from now on.
 pub(crate) async fn establish(queues: &Queues, key: &QueueKey) -> Answer<()> {
-    let (catalog, began, mut done) = (queues.catalog(), Instant::now(), BTreeSet::new());
+    let (catalog, began, mut done) = (queues.catalog(), Instant::now(), HashSet::new());
     let known = catalog.queues.get(key).map(Arc::as_ref);
     let Some(Known { declared: Some(declared), revision, .. }) = known else { return Ok(()) };
     loop {
         let members = queues.peers.members().0;
         let calls = members.iter().map(|member| queues.peers.call(member, DeclareQueue(key.clone(), *revision)));
         let mut problem = no_leader();
-        for answer in join_all(Vec::from_iter(calls)).await {
+        for answer in join_all(calls).await {
             match answer {
                 Ok(indexes) => done.extend(indexes),
                 Err(refusal) if refusal.is_temporary() => problem = refusal,

@@ -2,6 +2,7 @@
 
 use super::user_writer::{Change, generate, in_row, missing, write};
 use crate::Answer;
+use crate::inserted;
 use crate::keys::Permissions;
 use crate::local::Local;
 use crate::messages::delayed::publishers::{after_new_password, after_new_rules, cancel_of_users};
@@ -162,8 +163,8 @@ fn check_rows(rows: &[UserRow]) -> Answer<()> {
 
 /// The salts of the stored users that these rows name.
 fn salts<'r>(snapshot: &Snapshot, tenant: &str, rows: impl Iterator<Item = &'r UserRow>) -> BTreeMap<String, String> {
-    rows.filter_map(|row| Some((row.user.clone(), salt_of(&snapshot.user(tenant, &row.user)?.hash)?.to_owned())))
-        .collect()
+    let salt = |row: &UserRow| Some(salt_of(&snapshot.user(tenant, &row.user)?.hash)?.to_owned());
+    inserted(rows.filter_map(|row| Some((row.user.clone(), salt(row)?))))
 }
 
 /// Hashes the passwords of an import. A row with its user's present password gets the stored hash.

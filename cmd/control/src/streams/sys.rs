@@ -23,7 +23,7 @@ use bifro_events::reports::as_level;
 use bifro_mqtt::topic::{SYS_PREFIX, check_name};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -43,7 +43,7 @@ pub(crate) struct Sys {
     store: Arc<RecordStore>,
     config: AdminConfig,
     /// Tenants with a subscriber on this node, and whether one is new.
-    wanted: Mutex<BTreeMap<String, bool>>,
+    wanted: Mutex<HashMap<String, bool>>,
     has_new_subscriber: Notify,
     /// Used on the node that publishes.
     published: Mutex<HashMap<String, History>>,
@@ -119,7 +119,7 @@ impl History {
 /// Asks for statistics for some tenants: at once if the flag is set, and otherwise if they are due.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PublishSys {
-    tenants: BTreeMap<String, bool>,
+    tenants: HashMap<String, bool>,
 }
 
 impl Call for PublishSys {

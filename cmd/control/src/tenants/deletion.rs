@@ -234,8 +234,7 @@ async fn erase_sessions(erasure: &Erasure<'_>) -> Answer<usize> {
         let call = |&(part, member, from)| {
             store.peers.call(member, EraseSessions { tenant: tenant.clone(), user: user.clone(), part, from })
         };
-        for (answer, &(part, member, _)) in join_all(Vec::from_iter(some.iter().map(call))).await.into_iter().zip(&some)
-        {
+        for (answer, &(part, member, _)) in join_all(some.iter().map(call)).await.into_iter().zip(&some) {
             let (count, next) = answer?;
             erased += count;
             pending.extend(next.map(|from| (part, member, from)));
@@ -281,7 +280,7 @@ impl Call for EraseSessions {
             let key = session_key(&store.local, &ClientName { tenant: self.tenant.clone(), client_id, user });
             operate(&store.local, &key, &SessionOp::Erase)
         });
-        for outcome in join_all(erasing.collect::<Vec<_>>()).await {
+        for outcome in join_all(erasing).await {
             if matches!(outcome?, SessionOutcome::Elsewhere) {
                 return Err(no_leader());
             }

@@ -4,6 +4,7 @@ use super::deletion::{self, Deletions};
 use super::{figures, usage};
 use crate::Answer;
 use crate::calls::Call;
+use crate::inserted;
 use crate::keys::Permissions;
 use crate::local::Local;
 use crate::policies::{CREATED_AT, Overrides, SUSPENDED, flatten, was_deleted};
@@ -166,7 +167,7 @@ impl Call for ListTenants {
             };
             (
                 OnNode { figures: figures::of_name(&store.local, &store.accounts, &name), name },
-                Resource::ALL.iter().filter_map(used).collect(),
+                inserted(Resource::ALL.iter().filter_map(used)),
             )
         };
         Ok(names.into_iter().take(self.limit).map(report).collect())

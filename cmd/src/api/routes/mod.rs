@@ -27,10 +27,11 @@ use table::routes;
 type Route = (&'static str, MethodRouter<Arc<Api>>);
 
 /// Decodes a query and a body, and begins to answer.
-type Handler = dyn Fn(Principal, &str, &[u8], Http) -> Answer<Responding> + Send + Sync;
+type Handler = dyn Fn(&Principal, &str, &[u8], &Http) -> Answer<Responding> + Send + Sync;
 type Responding = BoxFuture<'static, Answer<Response>>;
 
 /// What a handler may need of HTTP itself.
+#[derive(Clone)]
 struct Http {
     api: Arc<Api>,
     headers: HeaderMap,
@@ -70,28 +71,36 @@ impl<T> Shape for Paged<T> {
 }
 
 /// Serves a route with an operation. That takes the one part of the control plane that it needs, and its input.
-fn serve<E, P: Part, I: 'static, F>(route: E, operation: fn(Arc<P>, Principal, I) -> F) -> Route
+///
+/// This is compiled for each route, so it only decodes, calls and encodes.
+fn serve<E, P: Part, I: 'static, F>(_: E, operation: fn(Arc<P>, Principal, I) -> F) -> Route
 where
-    E: Endpoint<Request: Shape<Input = I>>,
+    E: Endpoint<Request: Shape<Input = I>, Answer: 'static>,
     F: Future<Output = Answer<E::Answer>> + Send + 'static,
 {
-    serve_raw(route, move |part, who, request: E::Request, _| as_json(Box::pin(operation(part, who, request.input()))))
+    let handler = move |who: &Principal, query: &str, body: &[u8], http: &Http| {
+        let input = E::Request::decode(query, body)?.input();
+        Ok(as_json(Box::pin(operation(P::of(&http.api.control), who.clone(), input))))
+    };
+    route(E::METHOD, E::PATH, E::ACCESS, Arc::new(handler))
 }
 
 /// As [`serve`], for a route that changes a queue.
-fn serve_change<E, I: 'static, F>(route: E, operation: fn(Arc<Queues>, Principal, Arrival, I) -> F) -> Route
+fn serve_change<E, I: 'static, F>(_: E, operation: fn(Arc<Queues>, Principal, Arrival, I) -> F) -> Route
 where
-    E: Endpoint<Request: Shape<Input = I>>,
+    E: Endpoint<Request: Shape<Input = I>, Answer: 'static>,
     F: Future<Output = Answer<E::Answer>> + Send + 'static,
 {
-    serve_raw(route, move |queues, who, request: E::Request, Http { arrival, .. }| {
-        as_json(Box::pin(operation(queues, who, arrival.expect("the guard adds it"), request.input())))
-    })
+    let handler = move |who: &Principal, query: &str, body: &[u8], http: &Http| {
+        let input = E::Request::decode(query, body)?.input();
+        let arrival = http.arrival.clone().expect("the guard adds it");
+        Ok(as_json(Box::pin(operation(http.api.control.queues.clone(), who.clone(), arrival, input))))
+    };
+    route(E::METHOD, E::PATH, E::ACCESS, Arc::new(handler))
 }
 
-/// It is compiled once for each type of answer, and not for each route.
-async fn as_json<A: Serialize>(answer: BoxFuture<'static, Answer<A>>) -> Answer<Response> {
-    json(serde_json::to_vec(&answer.await?))
+fn as_json<A: Serialize + 'static>(answer: BoxFuture<'static, Answer<A>>) -> Responding {
+    Box::pin(async move { json(serde_json::to_vec(&answer.await?)) })
 }
 
 fn json(body: serde_json::Result<Vec<u8>>) -> Answer<Response> {
@@ -106,16 +115,18 @@ where
     F: Future<Output = Answer<Response>> + Send + 'static,
 {
     let handler: Arc<Handler> = Arc::new(move |who, query, body, http| {
-        Ok(Box::pin(handler(P::of(&http.api.control), who, E::Request::decode(query, body)?, http)))
+        let request = E::Request::decode(query, body)?;
+        Ok(Box::pin(handler(P::of(&http.api.control), who.clone(), request, http.clone())))
     });
-    (E::PATH, method_router(E::METHOD, E::ACCESS, handler))
+    route(E::METHOD, E::PATH, E::ACCESS, handler)
 }
 
 /// Not generic, so that axum's machinery is compiled once for all routes.
-fn method_router(method: Method, access: Access, handler: Arc<Handler>) -> MethodRouter<Arc<Api>> {
-    on(MethodFilter::try_from(method).expect("a method of HTTP"), move |State(api), request| async move {
+fn route(method: Method, path: &'static str, access: Access, handler: Arc<Handler>) -> Route {
+    let serve = move |State(api), request| async move {
         respond(api, request, access, handler).await.unwrap_or_else(problem::response)
-    })
+    };
+    (path, on(MethodFilter::try_from(method).expect("a method of HTTP"), serve))
 }
 
 async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<Handler>) -> Answer<Response> {
@@ -126,7 +137,8 @@ async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<H
     let connection = parts.extensions.remove().expect("the server adds it");
 
     let http = Http { api, headers: parts.headers, connection, arrival: parts.extensions.remove() };
-    handler(who, parts.uri.query().unwrap_or_default(), &body, http)?.await
+    let responding = handler(&who, parts.uri.query().unwrap_or_default(), &body, &http)?;
+    responding.await
 }
 
 /// All routes below [`PREFIX`].

@@ -12,6 +12,7 @@ use super::{Maintenance, joined};
 use crate::Answer;
 use crate::calls::{Call, Peers};
 use crate::cells::traffic;
+use crate::inserted;
 use crate::local::Local;
 use crate::local::tasks::spawn;
 use bifro_access::lock;
@@ -73,7 +74,8 @@ fn servers(local: &Local) -> Answer<Servers> {
     let serving = view.running().filter(|node| {
         node.duties.roles.has(Roles::MQTT) && !node.duties.is_draining && view.verdicts.of(node.id).state.works()
     });
-    Ok(serving.map(|node| (node.id, traffic.places.get(&node.id).and_then(|it| it.reference.clone()))).collect())
+    let reference = |id| traffic.places.get(&id).and_then(|it| it.reference.clone());
+    Ok(inserted(serving.map(|node| (node.id, reference(node.id)))))
 }
 
 pub(crate) fn is_due(local: &Local, clients_of: impl Fn(&str) -> Option<u64>) -> bool {
@@ -158,13 +160,13 @@ struct Round {
 
 impl Round {
     fn by_name(&self) -> BTreeMap<String, u64> {
-        self.connections.iter().map(|(id, count)| (id.to_string(), *count)).collect()
+        inserted(self.connections.iter().map(|(id, count)| (id.to_string(), *count)))
     }
 }
 
 async fn round(peers: &Peers, servers: &Servers, shed: Shed) -> Answer<Round> {
     let called = peers.call_some(|id| servers.contains_key(&id).then(|| shed.clone())).await;
-    let connections = BTreeMap::from_iter(called.answers.iter().map(|(node, it)| (node.id, it.connections)));
+    let connections: BTreeMap<_, _> = inserted(called.answers.iter().map(|(node, it)| (node.id, it.connections)));
     if let Some(id) = servers.keys().find(|id| !connections.contains_key(id)) {
         let silent = called.unanswered.into_iter().find(|it| it.node == Some(id.to_string()));
         let why = silent.map_or_else(|| format!("{id} has gone"), |it| it.reason);

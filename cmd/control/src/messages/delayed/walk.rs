@@ -23,7 +23,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, SHARD_TIMEOUT, WORK_TIMEOUT};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -186,9 +186,7 @@ impl Step {
             };
             operate(local, &tenant, place, op)
         };
-        for (outcome, ((_, range), _)) in
-            join_all(Vec::from_iter(filled.iter().map(ask))).await.into_iter().zip(&filled)
-        {
+        for (outcome, ((_, range), _)) in join_all(filled.iter().map(ask)).await.into_iter().zip(&filled) {
             if let Ok(DelayedOutcome::Done(mut some, next)) = outcome {
                 messages.append(&mut some);
                 found.next = found.next.into_iter().chain(next.map(place_of)).min();
@@ -214,7 +212,7 @@ impl Step {
                 None => peers.call_all(self.clone()).await,
             };
             let nodes = Vec::from_iter(answers.split().0);
-            let ranges = BTreeSet::from_iter(nodes.iter().flat_map(|node| node.ranges.iter().copied()));
+            let ranges = HashSet::<_>::from_iter(nodes.iter().flat_map(|node| node.ranges.iter().copied()));
             let mut next = nodes.iter().filter_map(|node| node.next).min();
             let next_tenant = nodes.iter().filter_map(|node| node.next_tenant.clone()).min();
             let mut messages = std::mem::take(&mut cancelled);

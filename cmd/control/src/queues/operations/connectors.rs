@@ -20,7 +20,7 @@ use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::{clock, message};
 use bifro_mqtt::topic::filter_matches;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -118,7 +118,7 @@ pub(crate) fn connectors_of(queues: &Queues, has_tenant: impl Fn(&str) -> bool) 
 
 /// Pauses connectors, including those that are declared later, before a restore gives them messages.
 pub(crate) async fn pause_for_restore(store: &RecordStore, keys: Vec<QueueKey>) -> Answer<Vec<Unanswered>> {
-    let keys = BTreeSet::from_iter(keys);
+    let keys = HashSet::<_>::from_iter(keys);
     let records =
         Vec::from_iter(keys.iter().filter_map(|key| store.directory.pause_for_restore(&key.tenant, &key.name)));
     if records.is_empty() { Ok(Vec::new()) } else { replication::write(store, records).await }

@@ -15,7 +15,7 @@ use bifro_core::jobs::{Consumer, JobCatalog, JobCommand, JobReport, Trouble};
 use bifro_core::queue::PartitionOutcome;
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::Mutex;
 
@@ -31,8 +31,8 @@ pub(super) struct Workers {
     /// The digest of the catalog that the shards have.
     installed: tokio::sync::Mutex<Option<u64>>,
     /// The number of workers on all nodes, as of the last round.
-    staff: Mutex<BTreeMap<QueueKey, usize>>,
-    troubles: Mutex<BTreeMap<PartitionKey, Trouble>>,
+    staff: Mutex<HashMap<QueueKey, usize>>,
+    troubles: Mutex<HashMap<PartitionKey, Trouble>>,
 }
 
 impl Workers {
@@ -70,7 +70,7 @@ pub(super) async fn install(queues: &Queues) {
 pub(super) async fn run(queues: &Queues) {
     let command = |reply| AdminCommand::Store(StoreCommand::Jobs(JobCommand::Report(reply)));
     let Ok(shards) = queues.local.shards.ask_all(SHARD_TIMEOUT, command).await else { return };
-    let (mut staff, mut all_troubles, workers) = (BTreeMap::new(), BTreeMap::new(), &queues.workers);
+    let (mut staff, mut all_troubles, workers) = (HashMap::new(), HashMap::new(), &queues.workers);
     for JobReport { tenant, queue, workers: count, troubles } in shards.into_iter().flatten() {
         let keyed = |(id, trouble)| (PartitionKey { tenant: tenant.to_string(), id }, trouble);
         all_troubles.extend(troubles.into_iter().map(keyed));

@@ -22,7 +22,7 @@ use bifro_store::wal::{disk_bytes, free_bytes};
 use serde::{Deserialize, Serialize};
 use shares::{Disk, Pool};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -48,7 +48,7 @@ pub(crate) struct Backlogs {
     /// `store.disk_reserve_mib`.
     reserve_bytes: u64,
     /// The last report of each other node.
-    reports: Mutex<BTreeMap<String, Report>>,
+    reports: Mutex<HashMap<String, Report>>,
     filling: Mutex<Arc<[FillingSession]>>,
 }
 
