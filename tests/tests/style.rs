@@ -68,6 +68,11 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
 /// Crates with their modules, the lowest first. Each may use only those before it.
 const MODULES: &[(&str, &str)] = &[
     ("cmd/access/src/", "turns auth disk journal acl directory accounts revocations"),
+    (
+        "cmd/control/src/",
+        "cells policies local calls records keys queues messages clients tenants rights history streams webhooks files \
+         cluster backup control",
+    ),
     ("cmd/events/src/", "beat clock logging selection message reports"),
     ("cmd/src/", "cli signals api admin node"),
 ];
