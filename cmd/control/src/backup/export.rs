@@ -64,18 +64,19 @@ const AFTER_ALL_RANGES: Part = Part::Range { range: u16::MAX, node: Some(u64::MA
 calls! { Local: ExportSessions = "export_sessions", ExportRetained = "export_retained" }
 
 pub async fn read_backup(queues: Arc<Queues>, who: Principal, query: BackupQuery) -> Answer<BackupPage> {
-    let (only, cursor) =
-        (who.checked_scope(query.tenant)?, queues.local.cursors.read("backup", query.cursor.as_deref())?);
+    let (only, cursors) = (who.checked_scope(query.tenant)?, &queues.local.cursors);
+    // Until the upgrade is finished, release 0.5 must be able to continue and restore a backup. The cursor of such a
+    // backup is only a position.
+    let cursor = match cursors.read("backup", query.cursor.as_deref()) {
+        Ok(cursor) => cursor.map(|Cursor { position, round }| (true, position, round)),
+        Err(_) => cursors.read("backup", query.cursor.as_deref())?.map(|position| (false, position, Round::default())),
+    };
     if let (Some(tenant), None) = (only.clone(), &cursor) {
         existing(&queues.store, &who, TenantName { tenant }).await?;
     }
-    let (sources_first, position, mut round) = match cursor {
-        Some(Cursor::SourcesFirst { position, round }) => (true, position, round),
-        Some(Cursor::Of0_5(position)) => (false, position, Round::default()),
-        None => {
-            (queues.peers.level() >= FeatureLevel::V0_6_FINISHED, Position::Tenants(String::new()), Round::default())
-        }
-    };
+    let (sources_first, position, mut round) = cursor.unwrap_or_else(|| {
+        (queues.peers.level() >= FeatureLevel::V0_6_FINISHED, Position::Tenants(String::new()), Round::default())
+    });
     let (only, stage, was_of_sessions) = (only.as_deref(), discriminant(&position), position.is_of_sessions());
     let how = (query.blobs == Some(true), sources_first, round.is_repeat());
     let (mut entries, rest) = export(&queues, position, only, how).await?;
@@ -100,9 +101,10 @@ pub async fn read_backup(queues: Arc<Queues>, who: Principal, query: BackupQuery
             round = Round::first(&queues.peers, only).await?;
         }
     }
-    let next = next
-        .map(|position| if sources_first { Cursor::SourcesFirst { position, round } } else { Cursor::Of0_5(position) });
-    let next_cursor = next.map(|next| queues.local.cursors.write("backup", &next));
+    let next_cursor = next.map(|position| match sources_first {
+        true => cursors.write("backup", &Cursor { position, round }),
+        false => cursors.write("backup", &position),
+    });
     Ok(BackupPage { cluster: cluster_name(&queues.store).await?, format, entries, lacks, next_cursor })
 }
 
@@ -149,15 +151,10 @@ pub async fn record_backup(store: Arc<RecordStore>, _: Principal, backup: Verifi
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-enum Cursor {
-    SourcesFirst {
-        position: Position,
-        #[serde(default)]
-        round: Round,
-    },
-    /// Until the upgrade is finished, a backup is one that release 0.5 can continue and restore.
-    Of0_5(Position),
+struct Cursor {
+    position: Position,
+    #[serde(default)]
+    round: Round,
 }
 
 /// Where a backup goes on.

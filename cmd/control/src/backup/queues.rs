@@ -6,7 +6,7 @@
 //! So if dead letters have left meanwhile, the new ends of both logs are read too.
 
 use crate::Answer;
-use crate::queues::catalog::{BY_API, RECORDS, without_secrets};
+use crate::queues::catalog::{BY_API, RECORDS, definition_in, stored_definition, without_secrets};
 use crate::queues::operations::connectors;
 use crate::queues::status::{Status, survey_whole};
 use crate::queues::{self, PartitionKey, QueueKey, Queues, note_of, read};
@@ -74,7 +74,7 @@ pub(crate) fn export_declarations(
     let keys =
         catalog.queues.range(from..).map(|(key, _)| key).filter(|key| only.is_none_or(|only| key.tenant == only));
     let mut declared =
-        keys.filter_map(|key| Some((key, queues.store.directory.get::<Definition>(&key.record(BY_API))?)));
+        keys.filter_map(|key| Some((key, stored_definition(&queues.store.directory, &key.record(BY_API))?)));
     let entry = |(key, definition): (&QueueKey, _)| BackupEntry::Record {
         key: key.record(BY_API),
         value: json!(without_secrets(&definition)),
@@ -140,8 +140,7 @@ pub(crate) fn is_declaration(record: &str) -> bool {
 
 /// The record that restores a declaration. A connector that exists keeps its secrets.
 pub(crate) async fn restored_declaration(queues: &Queues, record: String, value: &Value) -> Answer<Record> {
-    let mut definition =
-        Definition::deserialize(value).map_err(|error| Problem::invalid("value", error.to_string()))?;
+    let mut definition = definition_in(value).map_err(|error| Problem::invalid("value", error.to_string()))?;
     let key =
         QueueKey::of(&definition.shape().map_err(|error| crate::queues::operations::invalid(error).within("value"))?);
     if key.record(BY_API) != record {
@@ -175,7 +174,7 @@ pub(crate) fn concerned_connectors(queues: &Queues, entries: &[BackupEntry]) -> 
         }
         BackupEntry::Record { key, value, .. } => {
             let (key, _) = QueueKey::parse(key)?;
-            Definition::deserialize(value).ok()?.connector().map(|_| key)
+            definition_in(value).ok()?.connector().map(|_| key)
         }
         _ => None,
     });

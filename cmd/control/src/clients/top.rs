@@ -13,8 +13,9 @@ use bifro_api_types::request::check_limit;
 use bifro_api_types::{Page, Problem};
 use bifro_broker::{ClientAction, ClientReport};
 use bifro_core::admin::SLICE_WORK;
+use bifro_core::ids::Slot;
 use bifro_core::timing::api::TURN_WAIT_MAX;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -63,6 +64,15 @@ const fn measure(by: Measure, ClientReport { status, traffic, .. }: &ClientRepor
     }
 }
 
+/// Clients with their values and positions.
+type Top = Vec<((u64, usize, Slot), ClientReport)>;
+
+/// Leaves the highest in ascending order.
+fn keep_highest(top: &mut Top, limit: usize) {
+    bifro_core::sort::by_key(top, |(rank, _)| *rank);
+    top.drain(..top.len().saturating_sub(limit));
+}
+
 impl Call for Rank {
     const TIMEOUT: Duration = Duration::from_secs(10);
     type Answer = Vec<Ranked>;
@@ -78,17 +88,18 @@ impl Call for Rank {
             tokio::time::sleep(WINDOW.saturating_sub(began.elapsed())).await;
             seconds = began.elapsed().as_secs_f64();
         }
-        let mut top = BTreeMap::new();
+        let mut top = Vec::new();
         let rank = |shard, report: ClientReport| {
             let value = measure(by, &report).saturating_sub(before.get(&(shard, report.slot)).copied().unwrap_or(0));
             if value > 0 {
-                top.insert((value, shard, report.slot), report);
+                top.push(((value, shard, report.slot), report));
             }
-            if top.len() > limit {
-                top.pop_first();
+            if top.len() > 2 * limit {
+                keep_highest(&mut top, limit);
             }
         };
         rankings.local.shards.for_each_client(scan, ClientAction::Report, rank).await?;
+        keep_highest(&mut top, limit);
         let per_second = |value: u64| (value as f64 / seconds).ceil() as u64;
         Ok(top
             .into_iter()

@@ -19,7 +19,8 @@ use bifro_core::timing::ELECTION_TIMEOUT;
 use bifro_core::timing::api::TRANSFER_TIMEOUT;
 use bifro_swim::Status;
 use futures_util::future::join4;
-use std::collections::{BTreeMap, HashSet};
+use litemap::LiteMap;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ pub(super) async fn gather(peers: &Peers) -> Reports {
 
 /// Merges the replica reports into one page per range, in order.
 fn pages(reports: Vec<ReplicaReport>) -> Vec<RangePage> {
-    let mut ranges: BTreeMap<(RangeId, Option<NodeId>), Vec<ReplicaReport>> = BTreeMap::new();
+    let mut ranges: LiteMap<(RangeId, Option<NodeId>), Vec<ReplicaReport>> = LiteMap::new();
     for report in reports {
         let Some((kind, _)) = report.range.parts() else { continue };
         // Each node's retained messages are a group of their own.

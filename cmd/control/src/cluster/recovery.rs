@@ -18,7 +18,8 @@ use bifro_core::ids::{NodeId, RangeId, RangeKind};
 use bifro_core::ranges::{RangeCommand, ReplicaReport};
 use bifro_core::roles::Roles;
 use bifro_core::timing::api::WORK_TIMEOUT;
-use std::collections::{BTreeMap, BTreeSet};
+use litemap::LiteMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,7 +100,10 @@ fn plan(
     unled: &[RangeId],
     view: &View,
 ) -> Answer<Vec<Recovery>> {
-    let mut ranges: BTreeMap<RangeId, Vec<ReplicaReport>> = inserted(unled.iter().map(|range| (*range, Vec::new())));
+    let mut ranges = LiteMap::<RangeId, Vec<ReplicaReport>>::new();
+    for &range in unled {
+        ranges.insert(range, Vec::new());
+    }
     for report in replicas {
         ranges.entry(report.range).or_default().push(report);
     }
@@ -111,7 +115,7 @@ fn plan(
         return Err(Problem::not_found(format!("no node has a replica of {range}, and no node reports it as missing")));
     }
     let (mut recoveries, mut expected) = (Vec::new(), BTreeSet::new());
-    for (range, replicas) in &ranges {
+    for (range, replicas) in ranges.iter() {
         match recovery(*range, replicas, view) {
             Ok(recovery) => recoveries.push(recovery),
             Err(Obstacle::HasQuorum) if wanted.is_some() => {

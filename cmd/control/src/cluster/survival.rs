@@ -4,10 +4,11 @@ use crate::cells::traffic;
 use crate::inserted;
 use bifro_api_types::ranges::{RangePage, RangesPage, Survival};
 use bifro_cluster::View;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use litemap::LiteMap;
+use std::collections::{BTreeSet, HashMap};
 
 /// The nodes of each zone.
-type Zones = BTreeMap<String, Vec<String>>;
+type Zones = LiteMap<String, Vec<String>>;
 
 pub(super) fn zones(view: &View) -> Zones {
     let mut zones = Zones::new();
@@ -100,7 +101,7 @@ mod tests {
         assert_eq!(detail(page("abcde", "", "abcd")), "survives any one node");
         let zones =
             [("eu-a", "a"), ("EU-c", "b"), ("eu-c", "c")].map(|(zone, node)| (zone.to_owned(), vec![node.to_owned()]));
-        let survival = of(&page("abc", "", "abc"), &zones.into());
+        let survival = of(&page("abc", "", "abc"), &zones.into_iter().collect());
         assert!(!survival.any_zone && survival.detail.contains("EU-c and eu-c differ only in case"), "{survival:?}");
     }
 

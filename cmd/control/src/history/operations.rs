@@ -8,9 +8,9 @@ use bifro_api_types::Page;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Nothing;
 use bifro_api_types::status::{Change, Sample};
+use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,11 +24,11 @@ pub async fn list_samples(peers: Arc<Peers>, _: Principal, _: Nothing) -> Answer
     let nodes: Vec<_> = nodes.collect();
     // Some nodes may not have taken the newest sample yet.
     let complete = nodes.iter().filter_map(|samples| Some(samples.last()?.at)).min();
-    let mut sums = BTreeMap::<_, Sample>::new();
+    let mut sums = LiteMap::<_, Sample>::new();
     for sample in nodes.into_iter().flatten().filter(|sample| Some(sample.at) <= complete) {
         sums.entry(sample.at).and_modify(|sum| sum.add(sample)).or_insert(sample);
     }
-    Ok(Page { items: sums.into_values().collect(), next_cursor: None, unanswered })
+    Ok(Page { items: sums.values().copied().collect(), next_cursor: None, unanswered })
 }
 
 pub async fn list_changes(peers: Arc<Peers>, who: Principal, _: Nothing) -> Answer<Page<Change>> {

@@ -21,6 +21,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;
 use bifro_events::clock;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::Arc;
@@ -71,9 +72,20 @@ pub(crate) fn withdrawal(record: String) -> Record {
     Record::new(record, &false, Some(clock::now().after(REMEMBERED_FOR)))
 }
 
+/// The definition in the value of a record. It goes through text, as in a call, so that its large reader is compiled
+/// once.
+pub(crate) fn definition_in(value: &Value) -> serde_json::Result<Definition> {
+    serde_json::from_slice(value.to_string().as_bytes())
+}
+
+/// The declaration with this key, unless it is withdrawn.
+pub(crate) fn stored_definition(directory: &Directory, record: &str) -> Option<Definition> {
+    definition_in(&directory.get(record)?).ok()
+}
+
 /// `None` for a withdrawal.
 pub(super) fn shape_of(declaration: &Record) -> Option<Shape> {
-    Definition::deserialize(&declaration.value).ok()?.shape().ok()
+    definition_in(&declaration.value).ok()?.shape().ok()
 }
 
 /// The declaration that holds.
@@ -124,7 +136,7 @@ impl Known {
         for record in records {
             known.revision = record.written_at();
             if let Some((_, author)) = record.key.rsplit_once('/').filter(|(_, author)| counts(author))
-                && let Ok(definition) = Definition::deserialize(&record.value)
+                && let Ok(definition) = definition_in(&record.value)
                 && let Ok(shape) = definition.shape()
             {
                 let declared_in = if author == BY_API { DeclaredIn::Api } else { DeclaredIn::File };
@@ -208,7 +220,7 @@ impl Catalog {
         let free = file.iter().filter(|(key, definition)| !self.is_name_taken(key, definition));
         let changed = free.filter_map(|(key, definition)| {
             let (record, shown) = (key.record(&me), without_secrets(definition));
-            (directory.get(&record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
+            (stored_definition(directory, &record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
         });
         withdrawn.chain(changed).collect()
     }

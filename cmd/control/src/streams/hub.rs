@@ -17,6 +17,7 @@ use bifro_core::ids::NodeId;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use litemap::LiteMap;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -82,7 +83,7 @@ struct Merger {
     streams: Arc<Streams>,
     spec: Spec,
     began: u64,
-    sources: BTreeMap<Process, Source>,
+    sources: LiteMap<Process, Source>,
     /// By time and arrival.
     waiting: BTreeMap<(u64, u64), (Process, Item)>,
     arrivals: u64,

@@ -27,7 +27,7 @@ use bifro_events::clock;
 use plan::{Plan, Step};
 use serde::{Deserialize, Serialize};
 use shed::{Moves, Shed};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -63,7 +63,7 @@ impl Rebalancer {
 }
 
 /// The nodes that take clients, each with its Server Reference.
-type Servers = BTreeMap<NodeId, Option<Box<str>>>;
+type Servers = HashMap<NodeId, Option<Box<str>>>;
 
 fn servers(local: &Local) -> Answer<Servers> {
     let view = joined(&local.state.cluster)?.view.get();
@@ -75,7 +75,7 @@ fn servers(local: &Local) -> Answer<Servers> {
         node.duties.roles.has(Roles::MQTT) && !node.duties.is_draining && view.verdicts.of(node.id).state.works()
     });
     let reference = |id| traffic.places.get(&id).and_then(|it| it.reference.clone());
-    Ok(inserted(serving.map(|node| (node.id, reference(node.id)))))
+    Ok(serving.map(|node| (node.id, reference(node.id))).collect())
 }
 
 pub(crate) fn is_due(local: &Local, clients_of: impl Fn(&str) -> Option<u64>) -> bool {
@@ -167,7 +167,7 @@ impl Round {
 async fn round(peers: &Peers, servers: &Servers, shed: Shed) -> Answer<Round> {
     let called = peers.call_some(|id| servers.contains_key(&id).then(|| shed.clone())).await;
     let connections: BTreeMap<_, _> = inserted(called.answers.iter().map(|(node, it)| (node.id, it.connections)));
-    if let Some(id) = servers.keys().find(|id| !connections.contains_key(id)) {
+    if let Some(id) = servers.keys().filter(|id| !connections.contains_key(id)).min() {
         let silent = called.unanswered.into_iter().find(|it| it.node == Some(id.to_string()));
         let why = silent.map_or_else(|| format!("{id} has gone"), |it| it.reason);
         return Err(Problem::conflict(format!("a rebalance needs all nodes that take clients, but {why}")));
