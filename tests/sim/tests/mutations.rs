@@ -4,6 +4,7 @@
 use bifro_broker::Mutation as BrokerMutation;
 use bifro_raft::Mutation;
 use bifro_services::{Mutation as ServicesMutation, QueueMutation};
+use bifro_sim::services::Bound;
 use bifro_sim::{Failure, Options, minimise, scripts, services, simulate};
 use std::fmt::Debug;
 
@@ -61,34 +62,17 @@ fn a_violation_is_seen_again_with_the_least_command() {
 /// The number of seeds within which a mutation of the services or the broker must be detected.
 const SERVICES_SEEDS: u64 = 120;
 
-/// A seed that is known to detect a mutation. It is tried first, which only saves time: minutes. A change of the
-/// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
-fn known_seed(name: &str) -> u64 {
-    match name {
-        "StoreWithoutNote" | "SendQos2Ahead" | "TransferUnprepared" => 1,
-        "RefuseInSilence" | "AnswerAtOnce" | "SkipNoting" | "AnswerBeforeDeletions" => 2,
-        "AcknowledgeInsteadOfRetry" | "RouteUnsynced" | "ForwardWithoutOrigin" => 3,
-        "ConfirmStepsOfOthers" | "RetryNewestFirst" => 4,
-        "ForgetRenewedHolder" | "SkipInquiry" | "StopWithConnections" => 6,
-        "DropDeclinedOffers" | "NumberInternalsAnew" => 7,
-        "TrustStoppedClock" | "DeliverRepetitions" => 8,
-        "PageOutUnapplied" => 11,
-        "ConfirmLostInsertions" => 26,
-        "OvertakeRetries" => 29,
-        "ConfirmWithoutCoalition" => 69,
-        _ => 0,
-    }
-}
-
-/// In a random run, a publish seldom matches one route alone. So mistakes in the routes need a script.
+/// In a random run, a publish seldom matches one route alone. So mistakes in the routes need a script, and so do all
+/// others that few seeds would show.
 fn script(name: &str) -> Option<services::Script> {
     match name {
         "RouteWithoutLease"
         | "AttestWithoutCoalition"
         | "GrantWithoutVoters"
         | "ForgetRenewedHolder"
-        | "ConfirmWithoutCoalition"
         | "ConfirmOnLeader" => Some(services::Script::BeyondACut),
+        "ConfirmWithoutCoalition" => Some(services::Script::BeyondACoalition),
+        "OvertakeRetries" | "ConfirmLostInsertions" => Some(services::Script::Retries),
         "HideGaps" | "RouteWhileCutOff" => Some(services::Script::TakenForDead),
         "TrustStoppedClock" => Some(services::Script::BeyondAPause),
         "RefuseInSilence" | "AcknowledgeAtDeadline" => Some(services::Script::LongSplit),
@@ -124,8 +108,7 @@ fn missed<M: Copy + Debug>(mutations: &[M], plant: impl Fn(&mut services::Option
             options.without.push(services::Kind::Endings);
         }
         plant(&mut options, mutation);
-        let mut seeds = std::iter::once(known_seed(&name)).chain(0..SERVICES_SEEDS);
-        let failure = seeds.find_map(|seed| services::simulate(seed, &options).err());
+        let failure = (0..SERVICES_SEEDS).find_map(|seed| services::simulate(seed, &options).err());
         failure.inspect(|failure| eprintln!("{mutation:?}: {failure}")).is_some()
     };
     mutations.iter().copied().filter(|mutation| !is_found(*mutation)).collect()
@@ -136,39 +119,38 @@ fn every_mistake_planted_in_the_services_is_found() {
     assert_eq!(missed(&ServicesMutation::ALL, |options, mutation| options.mutation = Some(mutation)), []);
 }
 
-/// Words of the check that must find a mistake, and a seed as in [`known_seed`]. Other seeds must have its bound.
-const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
+/// Words of the check that must find a mistake, and the bound that the queue needs for that.
+const fn finder(mutation: QueueMutation) -> (&'static str, Bound) {
     match mutation {
-        QueueMutation::SkipFence => ("a fenced reader commits", 3),
-        QueueMutation::CommitAtOnce => ("a commit is undone", 4),
-        QueueMutation::CommitToTail => ("was acknowledged, and is lost", 4),
-        QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 7),
-        QueueMutation::LeaveChunkOpen => ("entry of a queue", 6),
-        QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 4),
-        QueueMutation::IgnoreBound => ("a full partition has taken more", 4),
-        QueueMutation::NumberByClock => ("names two entries", 3),
-        QueueMutation::QueueWithoutNote => ("is queued a second time", 1),
-        QueueMutation::IgnoreHeldJobs => ("a job is repeated", 0),
-        QueueMutation::SettleSuspects => ("no worker has finished it", 0),
-        QueueMutation::LeaveKeysFree => ("a key is with two workers", 0),
-        QueueMutation::OvertakeFailedJobs => ("overtakes a job of its key", 0),
-        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 3),
-        QueueMutation::SendWhenRead => ("comes early", 0),
-        QueueMutation::DelayWithoutNote => ("a second time", 0),
-        QueueMutation::SkipBegun => ("was acknowledged, and never came", 0),
-        QueueMutation::DropWhenFull | QueueMutation::NoteRefusedMessage => ("a session lacks a message", 0),
+        QueueMutation::SkipFence => ("a fenced reader commits", Bound::Roomy),
+        QueueMutation::CommitAtOnce => ("a commit is undone", Bound::Refuses),
+        QueueMutation::CommitToTail => ("was acknowledged, and is lost", Bound::Refuses),
+        QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", Bound::Refuses),
+        QueueMutation::LeaveChunkOpen => ("entry of a queue", Bound::Roomy),
+        QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", Bound::Refuses),
+        QueueMutation::IgnoreBound => ("a full partition has taken more", Bound::Refuses),
+        QueueMutation::NumberByClock => ("names two entries", Bound::Roomy),
+        QueueMutation::QueueWithoutNote => ("is queued a second time", Bound::Refuses),
+        QueueMutation::IgnoreHeldJobs => ("a job is repeated", Bound::Roomy),
+        QueueMutation::SettleSuspects => ("no worker has finished it", Bound::Roomy),
+        QueueMutation::LeaveKeysFree => ("a key is with two workers", Bound::Roomy),
+        QueueMutation::OvertakeFailedJobs => ("overtakes a job of its key", Bound::Roomy),
+        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", Bound::Roomy),
+        QueueMutation::SendWhenRead => ("comes early", Bound::Roomy),
+        QueueMutation::DelayWithoutNote => ("a second time", Bound::Roomy),
+        QueueMutation::SkipBegun => ("was acknowledged, and never came", Bound::Roomy),
+        QueueMutation::DropWhenFull | QueueMutation::NoteRefusedMessage => ("a session lacks a message", Bound::Roomy),
     }
 }
 
 #[test]
 fn every_mistake_planted_in_inboxes_queues_and_schedules_is_found_by_its_invariant() {
     let is_missed = |&mutation: &QueueMutation| {
-        let (words, known) = finder(mutation);
-        let (bound, queue_mutation) = (services::Bound::of(known), Some(mutation));
+        let ((words, bound), queue_mutation) = (finder(mutation), Some(mutation));
         let script = script(&format!("{mutation:?}"));
         let has_queue = !matches!(script, Some(services::Script::Delays | services::Script::FullSessions));
         let options = services::Options { has_queue, queue_mutation, script, ..services::Options::new(3, 1) };
-        let seeds = std::iter::once(known).chain(0..SERVICES_SEEDS).filter(|&seed| services::Bound::of(seed) == bound);
+        let seeds = (0..SERVICES_SEEDS).filter(|&seed| Bound::of(seed) == bound);
         let mut failures = seeds.filter_map(|seed| services::simulate(seed, &options).err());
         let found = failures.find(|failure| failure.violation.contains(words));
         found.inspect(|failure| eprintln!("{mutation:?}: {failure}")).is_none()

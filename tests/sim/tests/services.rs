@@ -44,9 +44,8 @@ fn a_queue_keeps_its_promises_and_everything_that_can_happen_to_it_does() {
 
 #[test]
 fn a_full_queue_neither_starves_a_publisher_nor_reorders_its_messages() {
-    // An MQTT 3 publisher has more in flight than the queue holds. Then a node retries what a queue has dropped.
-    for seed in [7_012, 8_015] {
-        assert_eq!(run(seed..seed + 1, &Options { has_queue: true, ..Options::new(3, 1) }).episodes, 1);
+    for script in [Script::RefusingQueue, Script::DroppingQueue] {
+        assert!(run(0..3, &Options { script: Some(script), ..Options::new(3, 1) }).acknowledged > 0);
     }
 }
 
@@ -54,12 +53,16 @@ fn a_full_queue_neither_starves_a_publisher_nor_reorders_its_messages() {
 fn workers_finish_all_good_jobs_through_failures_and_repeat_none_in_maintenance() {
     for script in [Script::Workers, Script::WorkersInMaintenance] {
         let (options, mut total) = (Options { script: Some(script), ..Options::new(3, 1) }, QueueReport::default());
-        // The last two leave a long backlog with few keys.
-        for seed in [0, 1, 1_798_874_745_000, 1_798_874_745_004] {
+        for seed in 0..4 {
             total.add(&simulate(seed, &options).unwrap_or_else(|failure| panic!("{failure}")).queue);
         }
         assert!(total.moves > 0 && total.dead_letters > 0, "{total}");
     }
+}
+
+#[test]
+fn jobs_that_end_their_workers_do_not_stall_a_backlog_with_few_keys() {
+    assert!(run(0..3, &Options { script: Some(Script::Backlog), ..Options::new(3, 1) }).acknowledged > 0);
 }
 
 #[test]
@@ -155,6 +158,11 @@ fn messages_under_way_on_a_link_that_breaks_are_sent_again() {
 }
 
 #[test]
+fn messages_that_a_node_retries_are_neither_lost_nor_overtaken() {
+    assert!(run(0..3, &Options { script: Some(Script::Retries), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn backlogs_stay_whole_while_both_releases_lead_in_turn() {
     assert!(run(0..2, &Options { script: Some(Script::Upgrade), ..Options::new(3, 1) }).acknowledged > 0);
 }
@@ -197,7 +205,9 @@ fn messages_that_go_ahead_of_the_disk_outlive_a_kill() {
 
 #[test]
 fn no_side_of_a_cut_acknowledges_past_a_subscription_of_the_other() {
-    for (script, seeds) in [(Script::BeyondACut, 0..18), (Script::BeyondAHiccup, 0..3)] {
+    for (script, seeds) in
+        [(Script::BeyondACut, 0..18), (Script::BeyondAHiccup, 0..3), (Script::BeyondACoalition, 0..2)]
+    {
         assert!(run(seeds, &Options { script: Some(script), ..Options::new(3, 1) }).acknowledged > 0);
     }
 }

@@ -15,6 +15,7 @@ use super::options::{CLIENTS_STOP_AFTER, FAULTY, FOUNDERS_MAX, Kind, Options, Se
 use super::publisher::Publisher;
 use super::queues::{Bound, QueueEvent, Queues};
 use super::report::Report;
+use super::scripts::Script;
 use super::shard::{Outputs, Shard};
 use super::subscriber::Subscriber;
 use crate::clock::Clock;
@@ -238,7 +239,7 @@ impl Simulation {
         (0..groups.len()).for_each(|index| world.queue.at(Moment(1), Event::Subscriber { index }));
         (0..publishers).for_each(|index| world.queue.at(Moment(2), Event::Publisher { index }));
         (0..listeners).for_each(|index| world.queue.at(Moment(3), Event::Listener { index }));
-        let bound = world.options.has_queue.then_some(world.options.script.map_or(Bound::of(seed), |_| Bound::Roomy));
+        let bound = world.options.has_queue.then_some(world.options.script.map_or(Bound::of(seed), Script::bound));
         if bound.is_some() {
             world.queue.at(Moment(4), Event::Queue(Box::new(QueueEvent::Round)));
         }

@@ -40,6 +40,7 @@ mod publisher;
 mod queues;
 mod report;
 mod restarts;
+mod retries;
 mod scarcity;
 mod scripts;
 mod shard;

@@ -4,6 +4,7 @@ use super::cluster::Simulation;
 use super::connections::ClientKey;
 use super::messages::{ConnId, FILTERS, Login, Mark, TOPICS, ToClient, ToServer};
 use super::options::{Options, Settings};
+use super::queues::Bound;
 use crate::options::within;
 use crate::queue::Moment;
 use bifro_broker::Command;
@@ -78,11 +79,21 @@ pub enum Script {
     DelaysInMaintenance,
     /// Absent sessions become full while nodes fail. Each acknowledged message reaches them, unless they have ended.
     FullSessions,
+    /// An MQTT 3 publisher has more in flight than a queue holds. Each time that it resends, it gets further.
+    RefusingQueue,
+    /// A node retries messages that a full queue has dropped. Those that are sent once stay in order.
+    DroppingQueue,
+    /// Workers drain a long backlog with few keys in time, although some jobs end their workers.
+    Backlog,
+    /// A node's links break, and then it loses its leaderships, with messages under way. None is lost or overtaken.
+    Retries,
+    /// Two of five nodes are cut off with the majority of some ranges. No SUBACK promises what the others do not know.
+    BeyondACoalition,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 24] = [
+    pub const ALL: [(Self, &'static str); 29] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
@@ -107,6 +118,11 @@ impl Script {
         (Self::Delays, "delays"),
         (Self::DelaysInMaintenance, "delays-in-maintenance"),
         (Self::FullSessions, "full-sessions"),
+        (Self::RefusingQueue, "refusing-queue"),
+        (Self::DroppingQueue, "dropping-queue"),
+        (Self::Backlog, "backlog"),
+        (Self::Retries, "retries"),
+        (Self::BeyondACoalition, "beyond-a-coalition"),
     ];
 
     /// Its name on the command line.
@@ -114,13 +130,24 @@ impl Script {
         Self::ALL.iter().find(|(script, _)| *script == self).expect("every script has a name").1
     }
 
+    /// The bound of its queue, if it has a queue.
+    pub(super) const fn bound(self) -> Bound {
+        match self {
+            Self::RefusingQueue => Bound::Refuses,
+            Self::DroppingQueue => Bound::DropsOldest,
+            _ => Bound::Roomy,
+        }
+    }
+
     /// The cluster of the script. Most scripts make their own clients.
     pub(super) fn cluster(self, seed: u64, options: &Options) -> Simulation {
         let (nodes, ranges) = match self {
             Self::Restarts => [(3, 6), (4, 12), (3, 1), (3, 96)][seed as usize % 4],
             Self::Workers => ([3, 3, 4, 1][seed as usize % 4], 3),
-            Self::WorkersInMaintenance => (3, 6),
+            Self::WorkersInMaintenance | Self::Retries => (3, 6),
+            Self::RefusingQueue | Self::DroppingQueue | Self::Backlog => (3, 3),
             Self::TwoOfFive => (5, 40),
+            Self::BeyondACoalition => (5, 20),
             Self::OneOfThree | Self::Scarcity => (3, 12),
             Self::Delays => return super::delays::cluster(seed, options),
             Self::Maintenance | Self::DelaysInMaintenance => (3 + seed as usize % 2, 6),
@@ -140,9 +167,14 @@ impl Script {
         let publishers = if self == Self::Workers { 2 } else { 0 };
         let settings =
             Settings { has_one_clock, publishers, has_endings: false, ..Settings::without_clients(seed, ranges) };
-        let has_queue = matches!(self, Self::Workers | Self::WorkersInMaintenance);
+        let has_workers = matches!(self, Self::Workers | Self::WorkersInMaintenance | Self::Backlog);
+        let is_narrow = self.bound() != Bound::Roomy;
+        let has_queue = has_workers || is_narrow;
         let mut simulation = Simulation::with_settings(seed, Options { nodes, has_queue, ..options.clone() }, settings);
-        if has_queue {
+        if is_narrow {
+            simulation.narrow_queue();
+        }
+        if has_workers {
             simulation.add_workers(self == Self::WorkersInMaintenance);
         }
         if self == Self::DelaysInMaintenance {
@@ -172,6 +204,11 @@ impl Script {
             Self::LateSteps => super::exactly_once::steps_of_an_earlier_connection_come_late(simulation),
             Self::DyingMember => super::exactly_once::a_member_dies_with_its_node(simulation),
             Self::FullSessions => super::full::acknowledged_messages_reach_full_sessions(simulation),
+            Self::RefusingQueue => simulation.refused_publisher_does_not_starve(),
+            Self::DroppingQueue => simulation.dropped_messages_are_retried(),
+            Self::Backlog => simulation.crashes_do_not_stall_a_backlog(),
+            Self::Retries => super::retries::nothing_is_lost_or_overtaken(simulation),
+            Self::BeyondACoalition => subscribe_beyond_a_coalition(simulation),
             Self::BrokenLink => link_breaks_under_messages(simulation),
             Self::Upgrade => super::upgrade::backlogs_stay_whole(simulation),
             Self::Workers | Self::Delays => simulation.run(),
@@ -319,6 +356,32 @@ fn subscribe_beyond_a_cut(simulation: &mut Simulation, login: Login, lasts: Dura
             simulation.world.report.acknowledged += 1;
         }
     }
+}
+
+fn subscribe_beyond_a_coalition(simulation: &mut Simulation) {
+    let channel = Channel::of("c");
+    let mut senders = [simulation.sender(2, channel)];
+    // So many that some are in a range with voters on both nodes that are cut off.
+    let sessions = Vec::from_iter((0..24).map(|number| simulation.log_in(0, persistent(number))));
+    simulation.run_for(Duration::from_secs(1));
+    let until = simulation.now() + 2 * STABILISATION;
+    for (near, far) in (0..2).flat_map(|near| (2..5).map(move |far| (near, far))) {
+        simulation.world.network.cut(near, far, until);
+        simulation.world.network.cut(far, near, until);
+    }
+    sessions.iter().for_each(|&conn| simulation.send_to_server(conn, ToServer::Subscribe(channel.filter)));
+    simulation.run_for(STABILISATION);
+    let is_subscribed = |packet: &ToClient| matches!(packet, ToClient::Subscribed(_, true));
+    let subscribed = sessions.iter().filter(|conn| simulation.heard_at(**conn, is_subscribed).is_some()).count();
+    simulation.publish_for(&mut senders, 4 * PACE);
+    simulation.run_for(Duration::from_secs(1));
+    let [Sender { conn, sent, .. }] = senders;
+    for (mark, _) in sent {
+        assert!(simulation.acknowledged_at(conn, mark).is_some(), "the larger side does not acknowledge {mark:?}");
+        simulation.world.report.acknowledged += 1;
+    }
+    // The cut still holds, so no session of the smaller side can have these messages.
+    assert_eq!(subscribed, 0, "sessions have a SUBACK, and the larger side has acknowledged past them");
 }
 
 fn nodes_take_each_other_for_dead(simulation: &mut Simulation) {

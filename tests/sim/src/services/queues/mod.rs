@@ -2,6 +2,7 @@
 //! them (`cmd/control/src/queues`): it declares them, chooses their readers, and acts as an operator on dead letters.
 
 mod calls;
+mod full;
 mod reader;
 mod report;
 mod workers;

@@ -34,6 +34,13 @@ const PACE: Duration = Duration::from_millis(100);
 /// The jobs that are published while leaders move.
 const CALM_JOBS: u32 = 400;
 
+/// The jobs of a backlog, on three topics.
+const BACKLOG_JOBS: u32 = 240;
+/// One of so many ends every worker that gets it.
+const CRASH_ONE_IN: u32 = 9;
+/// It leaves no time for a pause of seconds after each crash.
+const BACKLOG_DRAINED_WITHIN: Duration = Duration::from_secs(12);
+
 #[derive(Debug, Default)]
 pub(super) struct Workers {
     conns: [Option<ConnId>; WORKERS],
@@ -108,6 +115,27 @@ impl Simulation {
             Nature::Crashes => self.worker_ends(index, conn),
             Nature::Unanswered => {}
         }
+    }
+
+    /// A long backlog has few keys, so a job that ends its workers holds up many others.
+    pub(crate) fn crashes_do_not_stall_a_backlog(&mut self) {
+        let publisher = self.log_in(0, Login::transient(ConnId(u64::MAX)));
+        let jobs = &self.queues.workers.as_ref().expect("the script has added them").jobs;
+        let mut candidates = (0..).map(|seq| Mark { publisher: 0, topic: seq % 3, seq, once: false });
+        let marks = Vec::from_iter((1..=BACKLOG_JOBS).map(|nth| {
+            let nature = if nth.is_multiple_of(CRASH_ONE_IN) { Nature::Crashes } else { Nature::Good };
+            candidates.find(|mark| jobs.nature(*mark) == nature).expect("every nature comes again")
+        }));
+        let began = self.now();
+        for &mark in &marks {
+            self.send_to_server(publisher, ToServer::Publish(mark));
+            self.run_for(Duration::from_micros(500));
+        }
+        while let Some(left) = self.workers().jobs.missing(marks.iter().copied()) {
+            assert!(self.now().since(began) < BACKLOG_DRAINED_WITHIN, "{left} after {BACKLOG_DRAINED_WITHIN:?}");
+            self.run_for(PACE);
+        }
+        self.world.report.acknowledged += u64::from(BACKLOG_JOBS);
     }
 
     /// Leaders move all the time, and the node without workers `restarts`.
