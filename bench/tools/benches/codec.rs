@@ -120,8 +120,5 @@ fn fanout(criterion: &mut Criterion) {
 }
 
 fn main() {
-    let mut criterion = Criterion::default().configure_from_args();
-    codec(&mut criterion);
-    fanout(&mut criterion);
-    criterion.final_summary();
+    bifro_tools::run(&[codec, fanout]);
 }

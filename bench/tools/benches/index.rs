@@ -93,9 +93,5 @@ fn building(criterion: &mut Criterion) {
 }
 
 fn main() {
-    let mut criterion = Criterion::default().configure_from_args();
-    matching(&mut criterion);
-    adversarial(&mut criterion);
-    building(&mut criterion);
-    criterion.final_summary();
+    bifro_tools::run(&[matching, adversarial, building]);
 }

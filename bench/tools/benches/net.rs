@@ -96,8 +96,5 @@ fn echo(criterion: &mut Criterion) {
 }
 
 fn main() {
-    let mut criterion = Criterion::default().configure_from_args();
-    hop(&mut criterion);
-    echo(&mut criterion);
-    criterion.final_summary();
+    bifro_tools::run(&[hop, echo]);
 }

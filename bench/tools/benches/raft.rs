@@ -115,7 +115,5 @@ fn commit(criterion: &mut Criterion) {
 }
 
 fn main() {
-    let mut criterion = Criterion::default().configure_from_args();
-    commit(&mut criterion);
-    criterion.final_summary();
+    bifro_tools::run(&[commit]);
 }

@@ -156,7 +156,5 @@ fn session(criterion: &mut Criterion) {
 }
 
 fn main() {
-    let mut criterion = Criterion::default().configure_from_args();
-    session(&mut criterion);
-    criterion.final_summary();
+    bifro_tools::run(&[session]);
 }
