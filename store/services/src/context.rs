@@ -17,7 +17,8 @@ use bifro_core::timing::ACK_WAIT;
 use bifro_range::inbox::AckWait;
 use bifro_store::host::Host;
 use bifro_store::wal::Space;
-use std::collections::{BTreeMap, VecDeque};
+use hashbrown::HashMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Shared shard state, passed to every call of a service.
@@ -31,7 +32,7 @@ pub(crate) struct Context {
     pub(crate) host: Option<Host>,
     pub(crate) ack_wait: AckWait,
     /// For backups: the messages that ended sessions have offered to other members of their shared groups.
-    pub(crate) handed_back: BTreeMap<TenantIdx, u64>,
+    pub(crate) handed_back: HashMap<TenantIdx, u64>,
     /// The node is about to end, so no change may wait for a later write.
     pub(crate) is_stopping: bool,
     /// `None` without a broker.
@@ -53,7 +54,7 @@ impl Context {
             is_stopping: false,
             policy: None,
             ack_wait: AckWait { limit: ACK_WAIT, ..AckWait::default() },
-            handed_back: BTreeMap::new(),
+            handed_back: HashMap::new(),
             metrics,
             mutation: Mutation::from_environment(),
         }

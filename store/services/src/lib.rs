@@ -50,6 +50,7 @@ mod ranges;
 mod recorded;
 mod retain;
 mod router;
+mod small;
 mod sync;
 #[cfg(test)]
 mod tests;

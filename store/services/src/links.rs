@@ -6,6 +6,7 @@
 //!                             ▲──────── link up ──────┴─────────────────────────┘
 //! ```
 
+use crate::small::{SmallSet, extract};
 use bifro_core::ids::{NodeId, NodeIdx, ShardId};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
@@ -15,7 +16,6 @@ use bifro_core::timing::LINK_LAPSE;
 use bifro_core::version::LinkVersion;
 use bifro_core::wire::{Sink, Source, Wire};
 use litemap::LiteMap;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A short list of other nodes.
@@ -53,13 +53,13 @@ pub(crate) struct Links {
     /// For each live node, whether this shard's link to it is up.
     outgoing: LiteMap<NodeIdx, bool>,
     /// The peers whose links to this shard are up.
-    incoming: BTreeSet<Peer>,
+    incoming: SmallSet<Peer>,
     /// Since when each live node is known. Its earlier processes had ended by then.
     met_at: LiteMap<NodeIdx, Instant>,
     /// When each node has last asked for a lease. It stays after the node has died.
     heard_at: LiteMap<NodeIdx, Instant>,
     /// When each link that is down lapses. Until then the other end may still use what it got over the link.
-    lapses: BTreeMap<NodeIdx, Instant>,
+    lapses: LiteMap<NodeIdx, Instant>,
     /// The number of each peer's latest link to this shard.
     generations: LiteMap<Peer, u32>,
     /// Numbers are not used again, because work from an old link may finish after its peer was forgotten and is back.
@@ -75,10 +75,10 @@ impl Links {
             shards,
             nodes: Arc::new(Nodes::alone(NodeId(0))),
             outgoing: LiteMap::new(),
-            incoming: BTreeSet::new(),
+            incoming: SmallSet::default(),
             met_at: LiteMap::new(),
             heard_at: LiteMap::new(),
-            lapses: BTreeMap::new(),
+            lapses: LiteMap::new(),
             generations: LiteMap::new(),
             last_generation: 0,
             versions: LiteMap::new(),
@@ -192,7 +192,7 @@ impl Links {
 
     /// Returns the nodes whose links lapse now.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> NodeList {
-        self.lapses.extract_if(.., |_, at| *at <= now).map(|(node, _)| node).collect()
+        extract(&mut self.lapses, |_, at| *at <= now).into_iter().map(|(node, _)| node).collect()
     }
 
     /// Counts a new link from a peer.

@@ -8,12 +8,12 @@ use super::accounts::Accounts;
 use super::session::Inbox;
 use crate::limits::INBOX_RESIDENT_MAX;
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
 use bifro_core::ports::{InboxMessage, Left};
 use bifro_core::time::Instant;
 use core::num::NonZeroU16;
+use hashbrown::HashSet;
 
 impl Inbox {
     /// Keeps the messages of a closing connection. Unstored ones are queued if the tenant's quota allows it.
@@ -60,7 +60,7 @@ impl Inbox {
 
     /// The topics that the queued messages from `first` on have given a new value. `None` if those messages are too
     /// many, or not all in memory.
-    fn topics_from(&self, first: InboxSeq) -> Option<BTreeSet<Box<str>>> {
+    fn topics_from(&self, first: InboxSeq) -> Option<HashSet<Box<str>>> {
         let newer = self.queue.iter_from(first).map(|(_, queued)| &queued.resident.message.message);
         let newer = newer.filter(|message| message.retain()).map(|message| message.topic().into());
         let are_known =

@@ -25,7 +25,6 @@ use crate::dist::RouteFilter;
 use crate::record::{Reader, RecordError, read_client, read_message};
 use crate::span::Span;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::split_id;
@@ -37,6 +36,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use core::num::{NonZeroU16, NonZeroU32};
 use core::time::Duration;
+use hashbrown::{HashMap, HashSet};
 
 /// The next step of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub struct Loader {
     /// Each with its first unused number.
     sessions: Vec<(Slot, InboxSeq)>,
     /// See [`super::transfer`].
-    transferred: BTreeMap<Slot, Vec<(InboxSeq, Resident)>>,
+    transferred: HashMap<Slot, Vec<(InboxSeq, Resident)>>,
 }
 
 /// The part of a key after its kind.
@@ -379,7 +379,7 @@ impl Inbox {
     /// Marks messages that may have reached the client to be resent with the same packet identifier [MQTT-4.4.0-1].
     pub(super) fn restore_in_flight(&mut self, history: PushHistory) {
         self.activity.to_mut().in_flight.retain(|&(_, _, seq)| self.queue.entry(seq).is_some());
-        let known: BTreeSet<InboxSeq> = self.activity.in_flight.iter().map(|&(_, _, seq)| seq).collect();
+        let known: HashSet<InboxSeq> = self.activity.in_flight.iter().map(|&(_, _, seq)| seq).collect();
         let window = if history == PushHistory::Record { 0 } else { self.pushed_at_most() };
         let was_pushed = |queued: &Queued| history == PushHistory::Unknown || queued.stage != Stage::Waiting;
         let pushed = self.queue.iter().take(window).filter(|(_, queued)| was_pushed(queued));
@@ -396,7 +396,7 @@ impl Inbox {
     /// The most messages that can have been pushed: the longest prefix of the window with distinct packet identifiers.
     fn pushed_at_most(&self) -> usize {
         // The window may be that of a new owner already.
-        let (window, mut used) = (self.window_max().max(self.queue.outstanding()), BTreeSet::new());
+        let (window, mut used) = (self.window_max().max(self.queue.outstanding()), HashSet::new());
         self.queue.front().take(window).take_while(|(seq, _)| used.insert(seq.packet_id())).count()
     }
 }

@@ -20,6 +20,7 @@ use bifro_core::ports::{Cut, InHand, InboxMessage};
 use bifro_core::sparse::{Empty, Sparse};
 use bifro_core::time::{Calendar, Instant, earlier};
 use core::ops::Range;
+use hashbrown::HashSet;
 use smallvec::SmallVec;
 
 /// The shared groups through which a message came; empty for most.
@@ -467,7 +468,7 @@ impl Queue {
     /// Reconciles the queue with a reattaching owner. Messages in `in_hand` stay pushed. Others that it has received
     /// are complete, and are removed and returned. The rest wait.
     pub(super) fn reclaim(&mut self, in_hand: &InHand) -> Vec<(InboxSeq, Queued)> {
-        let held: BTreeSet<InboxSeq> = in_hand.seqs.iter().copied().collect();
+        let held: HashSet<InboxSeq> = in_hand.seqs.iter().copied().collect();
         let pushed = self.content.entries.range(..in_hand.next).map(|(&seq, _)| seq);
         let done: Vec<InboxSeq> = pushed.filter(|seq| !held.contains(seq)).collect();
         let done = done.into_iter().filter_map(|seq| self.remove(seq).map(|queued| (seq, queued))).collect();

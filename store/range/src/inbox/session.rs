@@ -30,6 +30,7 @@ use bifro_core::settings::{Quota, Resource};
 use bifro_core::sparse::{Empty, Sparse};
 use bifro_core::time::Instant;
 use core::num::NonZeroU16;
+use hashbrown::HashSet;
 
 /// What the record of a session says while it has an owner. It applies if the owner vanishes without detaching.
 #[derive(Debug, Default)]
@@ -342,7 +343,7 @@ impl Inbox {
         for (seq, queued) in self.queue.reclaim(in_hand) {
             accounts.delete_queued(self.slot, seq, &queued);
         }
-        let held = BTreeSet::from_iter(&in_hand.seqs);
+        let held: HashSet<InboxSeq> = in_hand.seqs.iter().copied().collect();
         self.activity.to_mut().in_flight.retain(|(_, _, seq)| held.contains(seq));
     }
 

@@ -34,6 +34,7 @@ use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use core::time::Duration;
+use hashbrown::HashMap;
 
 /// A connection that attaches.
 #[derive(Clone, Copy, Debug)]
@@ -537,7 +538,7 @@ impl InboxTable {
             bytes += inbox.queue.bytes();
             resident_bytes += inbox.queue.memory_bytes();
         }
-        let mut readers = BTreeMap::new();
+        let mut readers = HashMap::new();
         let queued = self.inboxes.iter().flat_map(|inbox| inbox.queue.iter());
         queued
             .filter_map(|(_, it)| it.stored.shared_number())

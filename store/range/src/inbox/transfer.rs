@@ -11,10 +11,10 @@ use super::table::InboxTable;
 use crate::limits::TRANSFERRED_QOS0_BYTES_MAX;
 use crate::record::{Reader, RecordError, Writer};
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
 use bifro_core::ports::{InternalKind, OpenLookup, RetainedRest, StoredPublish};
+use hashbrown::HashSet;
 
 /// A transfer that is being prepared.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub(super) struct Transfer {
     /// The records that exist for it alone.
     written: Vec<Key>,
     /// Handed-back messages that wait for their group, and are left to the next leader.
-    paused: BTreeSet<(Slot, InboxSeq)>,
+    paused: HashSet<(Slot, InboxSeq)>,
 }
 
 impl InboxTable {

@@ -2,9 +2,10 @@
 //!
 //! Keys are hashed. Two keys with the same hash only wait for each other.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::Share;
+use hashbrown::HashMap;
 
 pub(super) fn key_of(share: Share, topic: &str) -> u64 {
     keyed_hash(0, &[share.key(topic).as_bytes()])
@@ -13,7 +14,7 @@ pub(super) fn key_of(share: Share, topic: &str) -> u64 {
 /// The open jobs of a partition, each as its ordinal.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    by_hash: BTreeMap<u64, Key>,
+    by_hash: HashMap<u64, Key>,
     /// The first waiting job of each free key.
     ready: BTreeSet<u64>,
 }

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use bifro_core::queue::PARTITIONS_MAX;
 use bifro_core::time::Instant;
 use core::time::Duration;
+use hashbrown::HashMap;
 
 /// The usual time of a job is an average over about this many.
 const AVERAGED_JOBS: u32 = 64;
@@ -29,7 +30,7 @@ struct Member {
     offered: u16,
     window: u16,
     /// The number of its jobs, by key.
-    keys: BTreeMap<u64, usize>,
+    keys: HashMap<u64, usize>,
     suspects: usize,
     turn: Turn,
     has_answered: bool,
@@ -147,7 +148,8 @@ impl Pool {
     pub(super) fn recall(&mut self, now: Instant) -> Vec<WorkerRef> {
         let idle = self.free.iter().take_while(|&&(keys, ..)| keys == 0).count();
         let given = self.members.iter().filter_map(|(&worker, member)| Some((member.given_at?, worker)));
-        let due = BTreeSet::from_iter(given.filter(|&(at, _)| at + RECALL_AFTER <= now));
+        let mut due = Vec::from_iter(given.filter(|&(at, _)| at + RECALL_AFTER <= now));
+        bifro_core::sort::ascending(&mut due);
         let recalled = Vec::from_iter(due.into_iter().take(idle).map(|(_, worker)| worker));
         for &worker in &recalled {
             self.change(worker, |member| member.given_at = None);

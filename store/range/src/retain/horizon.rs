@@ -14,10 +14,10 @@
 use super::{Replica, RetainTable, Version};
 use crate::limits::{RETAINED_IN_STEP_MARGIN, RETAINED_IN_STEP_NODES_MAX};
 use crate::record::{Reader, RecordError, Writer};
-use alloc::collections::BTreeMap;
 use bifro_core::changes::HORIZON_KEY;
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::time::Instant;
+use litemap::LiteMap;
 
 /// The horizon is rounded down to this, so that a flood of deletions seldom changes the record.
 const GRAIN_US: u64 = 1_000_000;
@@ -26,7 +26,7 @@ const GRAIN_US: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Horizon {
     at: u64,
-    in_step: BTreeMap<NodeId, u64>,
+    in_step: LiteMap<NodeId, u64>,
     /// The time of the newest message that the table has had.
     newest: u64,
     /// The time in step that [`RetainTable::note_in_step`] has last written.

@@ -15,6 +15,7 @@ use super::context::Context;
 use super::dist::FromExporter;
 use super::links::NodeList;
 use super::wire::Remote;
+use crate::small::extract;
 use bifro_core::absence::{Missed, Names, client_name};
 use bifro_core::client::ClientInfo;
 use bifro_core::ids::NodeIdx;
@@ -24,7 +25,6 @@ use bifro_core::time::Instant;
 use bifro_core::timing::ROUTE_LEASE_OVER;
 use bifro_core::wire;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ struct Note {
 #[derive(Debug, Default)]
 pub(crate) struct Absences {
     /// Each node with the time at which its routes are dropped.
-    absent: BTreeMap<NodeIdx, (Node, Instant)>,
+    absent: LiteMap<NodeIdx, (Node, Instant)>,
     notes: LiteMap<NodeIdx, Note>,
 }
 
@@ -86,9 +86,11 @@ impl Absences {
     pub(crate) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes) {
         // Other shards may learn of a death later, and rely on the routes until their leases are over.
         let after = |grace: Duration| now + grace.max(ROUTE_LEASE_OVER);
-        self.absent.extend(before.others.iter().map(|node| (node.idx, (*node, after(nodes.grace)))));
+        for node in &before.others {
+            self.absent.insert(node.idx, (*node, after(nodes.grace)));
+        }
         self.absent.retain(|node, _| nodes.get(*node).is_none());
-        for (_, until) in self.absent.values_mut().filter(|(node, _)| nodes.has_ended(node.id)) {
+        for (_, (_, until)) in self.absent.iter_mut().filter(|(_, (node, _))| nodes.has_ended(node.id)) {
             *until = after(Duration::ZERO).min(*until);
         }
     }
@@ -166,7 +168,9 @@ impl Absences {
     /// Returns the nodes whose routes are to be dropped now.
     pub(crate) fn handle_timeout(&mut self, now: Instant, is_synced: impl Fn(NodeIdx) -> bool) -> NodeList {
         self.notes.retain(|&node, note| note.unconfirmed > 0 || !is_synced(node));
-        let over = NodeList::from_iter(self.absent.extract_if(.., |_, (_, until)| *until <= now).map(|(node, _)| node));
+        let over = NodeList::from_iter(
+            extract(&mut self.absent, |_, (_, until)| *until <= now).into_iter().map(|(node, _)| node),
+        );
         for &node in &over {
             // Most such nodes never return, so their notes must be small.
             let note = self.notes.entry(node).or_default();

@@ -16,7 +16,7 @@ use bifro_core::blob::{Blob, BlobId};
 use bifro_core::ids::ShardId;
 use bifro_core::time::Instant;
 use bifro_store::blobs::{Inventory, Marks};
-use std::collections::BTreeMap;
+use hashbrown::HashMap;
 use std::io;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(super) struct Collector {
     due_at: Option<Instant>,
     /// When the round has begun, and the answers of the shards.
     round: Option<(Instant, Vec<Option<Marks>>)>,
-    repairs: BTreeMap<BlobId, Repair>,
+    repairs: HashMap<BlobId, Repair>,
 }
 
 impl Collector {

@@ -16,6 +16,7 @@ use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_store::blobs::{Found, Job};
+use hashbrown::HashMap;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -115,7 +116,7 @@ pub(super) struct Keeper {
     entries: BTreeMap<BlobId, Entry>,
     pub(super) fetches: Fetches,
     /// For how many rounds in a row each of these files had neither a mark nor a request.
-    unmarked: BTreeMap<BlobId, u8>,
+    unmarked: HashMap<BlobId, u8>,
     cache_bytes_max: u64,
     /// Since the cache was last trimmed.
     added_bytes: u64,

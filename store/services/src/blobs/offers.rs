@@ -17,9 +17,10 @@ use bifro_core::blob::{Blob, BlobId};
 use bifro_core::ids::{NodeId, NodeIdx, PublisherKey, ReqId};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::time::Instant;
+use hashbrown::hash_map::Entry;
+use hashbrown::{HashMap, HashSet};
 use litemap::LiteMap;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ pub(crate) struct Offers {
     open: BTreeMap<u64, Offer>,
     last_token: u64,
     /// The number of open offers of each blob, and the size of these blobs.
-    counts: BTreeMap<BlobId, usize>,
+    counts: HashMap<BlobId, usize>,
     bytes: u64,
     /// In the order of their messages. Those that are over stay until the next reminders.
     stagings: BTreeMap<ReqId, Staging>,
@@ -112,7 +113,7 @@ impl Offers {
         }
         self.remind_at = now + REMINDER_INTERVAL;
         // A staged message still waits behind the earlier ones of its publisher.
-        let mut waiting = BTreeSet::new();
+        let mut waiting = HashSet::new();
         self.stagings.retain(|_, staging| {
             waiting.extend((staging.awaited > 0).then_some(staging.publisher));
             waiting.contains(&staging.publisher)
@@ -206,7 +207,7 @@ impl Offers {
 }
 
 /// Returns whether the count has reached zero, and is removed.
-fn count_down(counts: &mut BTreeMap<BlobId, usize>, id: BlobId) -> bool {
+fn count_down(counts: &mut HashMap<BlobId, usize>, id: BlobId) -> bool {
     let Entry::Occupied(mut count) = counts.entry(id) else { return false };
     *count.get_mut() -= 1;
     *count.get() == 0 && count.remove() == 0

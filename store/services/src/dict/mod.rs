@@ -15,6 +15,7 @@ use super::context::Context;
 use super::leases::SyncState;
 use super::links::Peer;
 use super::wire::Remote;
+use crate::small::SmallSet;
 use bifro_core::admin::{ConnectionPlace, SessionKey};
 use bifro_core::client::{Client, split_id};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
@@ -30,7 +31,6 @@ use bifro_range::named_client;
 use hashbrown::{HashMap, HashSet};
 use litemap::LiteMap;
 use registrations::Registration;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 wire!(
@@ -106,7 +106,7 @@ struct Link {
 /// again is newer than what this shard has known, or reads from an old link.
 struct Return {
     since: Instant,
-    new_links: BTreeSet<Peer>,
+    new_links: SmallSet<Peer>,
     /// The connections that have surely registered since.
     current: HashSet<ConnRef>,
 }
@@ -217,7 +217,7 @@ impl DictService {
     }
 
     pub(crate) fn handle_pause(&mut self, now: Instant) {
-        self.returned = Some(Return { since: now, new_links: BTreeSet::new(), current: HashSet::new() });
+        self.returned = Some(Return { since: now, new_links: SmallSet::default(), current: HashSet::new() });
     }
 
     fn note_current(&mut self, now: Instant, conn: ConnRef) {

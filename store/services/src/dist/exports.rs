@@ -13,7 +13,7 @@ use bifro_core::ports::Lane;
 use bifro_core::ports::{Receiver, Via};
 use bifro_range::dist::RouteFilter;
 use hashbrown::{HashMap, HashSet};
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 /// Bytes of the filters in one message of a copy, unless it has only one.
 const PIECE_BYTES: usize = if cfg!(test) { 4 } else { 16 << 10 };
@@ -29,12 +29,12 @@ struct Bucket {
 #[derive(Debug)]
 pub(crate) struct Exports {
     seed: u64,
-    buckets: BTreeMap<u16, Bucket>,
+    buckets: LiteMap<u16, Bucket>,
 }
 
 impl Exports {
     pub(super) fn new(seed: u64) -> Self {
-        Self { seed: keyed_hash(seed, &[b"exports"]), buckets: BTreeMap::new() }
+        Self { seed: keyed_hash(seed, &[b"exports"]), buckets: LiteMap::new() }
     }
 
     /// Sends a route to all linked nodes. A known filter is sent again, because it may not be confirmed yet.

@@ -18,12 +18,14 @@ use super::{FromImporter, Route, RouteKey, sort_for_replay};
 use crate::context::Context;
 use crate::leases::{Leases, SyncState};
 use crate::links::Peer;
+use crate::small::extract;
 use crate::wire::Remote;
 use bifro_core::ids::NodeIdx;
 use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
+use hashbrown::HashMap;
 use litemap::LiteMap;
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 
 /// Routes that one fetch asks for, and that one turn removes. A bucket is not split.
 const STEP: usize = if cfg!(test) { 2 } else { 1_024 };
@@ -49,7 +51,7 @@ struct Differing {
 /// How far the current link has come.
 #[derive(Debug, Default)]
 struct Progress {
-    differing: BTreeMap<u16, Differing>,
+    differing: LiteMap<u16, Differing>,
     /// The last bucket of the open fetch. Buckets are fetched in order.
     fetches_to: Option<u16>,
     reached: Option<SyncState>,
@@ -73,7 +75,7 @@ impl Progress {
 #[derive(Debug, Default)]
 struct PeerRoutes {
     seed: u64,
-    buckets: BTreeMap<u16, Bucket>,
+    buckets: LiteMap<u16, Bucket>,
     /// Routes that are not in their sections yet.
     adding: usize,
     /// Some link has brought all routes.
@@ -118,7 +120,7 @@ impl PeerRoutes {
 
     fn take_all(&mut self) -> impl Iterator<Item = HashSet<Import>> {
         self.was_complete = false;
-        std::mem::take(&mut self.buckets).into_values().map(|bucket| bucket.routes)
+        std::mem::take(&mut self.buckets).into_iter().map(|(_, bucket)| bucket.routes)
     }
 }
 
@@ -140,18 +142,21 @@ impl Imports {
     }
 
     /// Finds the buckets that differ from the peer's.
-    pub(crate) fn compare(&mut self, peer: Peer, seed: u64, digests: &BTreeMap<u16, Digest>) {
+    pub(crate) fn compare(&mut self, peer: Peer, seed: u64, digests: &HashMap<u16, Digest>) {
         let Some(imported) = self.peers.get_mut(&peer) else { return };
         if std::mem::replace(&mut imported.seed, seed) != seed {
             self.dropped.extend(imported.take_all().map(|routes| (peer, routes)));
         }
-        let differing = digests.keys().chain(imported.buckets.keys()).filter_map(|number| {
+        let mut progress = Progress::default();
+        for number in digests.keys().chain(imported.buckets.keys()) {
             let here = imported.buckets.get(number).map_or_default(|bucket| bucket.digest);
             let there = digests.get(number).copied().unwrap_or_default();
-            (here != there)
-                .then(|| (*number, Differing { size: here.routes.max(there.routes) as usize, ..Differing::default() }))
-        });
-        imported.progress = Some(Progress { differing: differing.collect(), ..Progress::default() });
+            if here != there {
+                let size = here.routes.max(there.routes) as usize;
+                progress.differing.insert(*number, Differing { size, ..Differing::default() });
+            }
+        }
+        imported.progress = Some(progress);
     }
 
     /// The peer has added a route. Returns it for the sections, also if it is known, because it needs a confirmation.
@@ -187,7 +192,7 @@ impl Imports {
         let Some(imported) = self.peers.get_mut(&peer) else { return };
         let Some(progress) = &mut imported.progress else { return };
         let Some(last) = progress.fetches_to.take() else { return };
-        for (number, Differing { current, .. }) in Vec::from_iter(progress.differing.extract_if(..=last, |_, _| true)) {
+        for (number, Differing { current, .. }) in extract(&mut progress.differing, |number, _| *number <= last) {
             let Some(stale) = imported.buckets.get(&number).map(|bucket| &bucket.routes - &current) else { continue };
             stale.iter().for_each(|route| _ = imported.remove(Hashed::new(cx, imported.seed, &route.0), route));
             self.dropped.push_back((peer, stale));

@@ -20,8 +20,9 @@ use bifro_range::limits::INBOX_PACED_BYTES_MIN;
 use bifro_range::span::Priority;
 use bifro_store::host::{Read, ReadDone};
 use bifro_store::window::Window;
+use hashbrown::HashMap;
 use litemap::LiteMap;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The smallest windows of all shards of a node together, and that of one shard.
@@ -80,7 +81,7 @@ impl Flow {
 pub(super) struct Backlogs {
     first_window: Window,
     flows: LiteMap<NodeIdx, Flow>,
-    under_way: BTreeMap<PageId, UnderWay>,
+    under_way: HashMap<PageId, UnderWay>,
     /// Set while pages are under way.
     pub(super) check_at: Option<Instant>,
 }
@@ -89,7 +90,7 @@ impl Backlogs {
     pub(super) fn new(shards: u16) -> Self {
         let first_window =
             Window::new((NODE_WINDOW_BYTES_MIN / usize::from(shards)).max(WINDOW_BYTES_MIN), DISTANCE_MAX);
-        Self { first_window, flows: LiteMap::new(), under_way: BTreeMap::new(), check_at: None }
+        Self { first_window, flows: LiteMap::new(), under_way: HashMap::new(), check_at: None }
     }
 
     fn flow(&mut self, node: NodeIdx) -> &mut Flow {
@@ -129,7 +130,11 @@ impl Backlogs {
 
     fn release_if(&mut self, is_over: impl Fn(PageId, &UnderWay) -> bool) {
         let over = self.under_way.iter().filter(|(page, under_way)| is_over(**page, under_way));
-        Vec::from_iter(over.map(|(page, _)| *page)).into_iter().for_each(|page| _ = self.release(page));
+        let mut over = Vec::from_iter(over.map(|(page, _)| *page));
+        bifro_core::sort::ascending(&mut over);
+        for page in over {
+            self.release(page);
+        }
     }
 
     /// Returns the receiver's node, if the page is paced.

@@ -25,7 +25,7 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::ports::{Asker, Completion, InboxAnswer, InboxRequest, PortError};
 use bifro_core::time::Instant;
 use bifro_core::timing::{FAILOVER, INBOX_ORPHANED_MAX, LINK_IDLE};
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use litemap::LiteMap;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +64,7 @@ enum Attachment {
 #[derive(Debug, Default)]
 struct Held {
     /// Pending requests that no leader has been sent.
-    unsent: BTreeSet<ReqId>,
+    unsent: HashSet<ReqId>,
     /// Connections that the new leader may not have confirmed yet.
     moved: Vec<Slot>,
 }
@@ -202,7 +202,7 @@ impl InboxClient {
             cx.out.complete(Completion::InboxMoved { conn: cx.layout.conn(slot) });
         }
         if let Some(held) = self.held.get_mut(&range) {
-            *held = Held { unsent: BTreeSet::new(), moved: affected };
+            *held = Held { unsent: HashSet::new(), moved: affected };
         }
     }
 
@@ -226,7 +226,7 @@ impl InboxClient {
 
     pub(crate) fn release(&mut self, cx: &mut Context, now: Instant, range: RangeIdx) {
         let (Some(held), Some(leader)) = (self.held.remove(&range), self.leader(range)) else { return };
-        for (&req, (_, request)) in held.unsent.iter().filter_map(|req| self.pending.get_key_value(req)) {
+        for (&req, (_, request)) in self.pending.iter().filter(|(req, _)| held.unsent.contains(*req)) {
             leader.send(cx, now, req, range, request.clone());
         }
     }
@@ -244,10 +244,10 @@ impl InboxClient {
 
     /// Closes and refuses the connections of ranges that have had no leader for too long.
     pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
-        let mut due = BTreeSet::new();
+        let mut due = Vec::new();
         for (&range, deadline) in &mut self.leaderless {
             if deadline.take_if(|at| *at <= now).is_some() {
-                due.insert(range);
+                due.push(range);
             }
         }
         if due.is_empty() {

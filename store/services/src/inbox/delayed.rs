@@ -5,6 +5,7 @@ use super::{InboxService, Insertion};
 use crate::context::Context;
 use crate::dist::DistService;
 use crate::ranges::inbox_id;
+use crate::small::extract;
 use bifro_core::admin::Reply;
 use bifro_core::delayed::{DelayedOp, DelayedOutcome, ServedSchedules};
 use bifro_core::ids::RangeIdx;
@@ -16,7 +17,7 @@ use bifro_range::inbox::InboxEffect;
 use bifro_range::limits::DELAYED_WINDOW_BYTES;
 use bifro_range::span::{Priority, Span};
 use bifro_store::host::Read;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 /// Marks the read of a schedule in the upper half of a token.
 pub(super) const DELAYED: u32 = u32::MAX - 2;
@@ -24,7 +25,7 @@ pub(super) const DELAYED: u32 = u32::MAX - 2;
 /// The commands that have no answer yet. If the leadership ends first, they may still take effect.
 #[derive(Debug, Default)]
 pub(super) struct DelayedCommands {
-    open: BTreeMap<u32, (RangeIdx, Reply<DelayedOutcome>)>,
+    open: LiteMap<u32, (RangeIdx, Reply<DelayedOutcome>)>,
     last: u32,
 }
 
@@ -36,8 +37,9 @@ impl DelayedCommands {
     }
 
     pub(super) fn abandon(&mut self, range: RangeIdx) {
-        let ended = self.open.extract_if(.., |_, (of, _)| *of == range);
-        ended.for_each(|(_, (_, reply))| reply.send(DelayedOutcome::Elsewhere));
+        for (_, (_, reply)) in extract(&mut self.open, |_, (of, _)| *of == range) {
+            reply.send(DelayedOutcome::Elsewhere);
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use bifro_range::limits::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
 use bifro_range::span::Span;
 use bifro_store::host::Read;
 use bifro_store::kv::Pair;
-use std::collections::BTreeMap;
+use hashbrown::HashMap;
 
 /// Marks these operations in a [`Caller`], and their reads in the upper half of a token.
 pub(super) const PARTITION: u32 = u32::MAX - 1;
@@ -29,9 +29,9 @@ pub(super) const PARTITION: u32 = u32::MAX - 1;
 /// The operations that have no answer yet.
 #[derive(Debug, Default)]
 pub(super) struct Operations {
-    open: BTreeMap<u32, (RangeIdx, Pending, Reply<PartitionOutcome>)>,
+    open: HashMap<u32, (RangeIdx, Pending, Reply<PartitionOutcome>)>,
     /// The chunks of reads that wait for blobs, and the number of these blobs.
-    loading: BTreeMap<u32, (Vec<Pair>, usize)>,
+    loading: HashMap<u32, (Vec<Pair>, usize)>,
     last: u32,
 }
 
@@ -54,7 +54,9 @@ impl Operations {
 
     /// Ends the operations on a range whose leadership has ended.
     pub(super) fn abandon(&mut self, range: RangeIdx) {
-        for (_, (.., reply)) in self.open.extract_if(.., |_, (of, ..)| *of == range) {
+        let mut ended = Vec::from_iter(self.open.extract_if(|_, (of, ..)| *of == range));
+        bifro_core::sort::by_key(&mut ended, |(id, _)| *id);
+        for (_, (.., reply)) in ended {
             reply.send(PartitionOutcome::Elsewhere);
         }
     }

@@ -11,8 +11,8 @@ use bifro_core::ids::{ConnRef, RangeIdx, ReqId};
 use bifro_core::ports::{Asker, Attached, InboxAnswer, InboxMessage, InboxRequest, Origin, OwnerRef, PortError};
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
+use hashbrown::HashMap;
 use slab::Slab;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The highest 16 bits of the ids of these requests. The ids of a driver stay far lower.
@@ -43,7 +43,7 @@ pub(super) struct Resumptions {
     /// Started resumptions, by token.
     open: Slab<Resumption>,
     /// What was pushed meanwhile, by connection and announcement.
-    pushes: BTreeMap<(ConnRef, u32), Vec<InboxMessage>>,
+    pushes: HashMap<(ConnRef, u32), Vec<InboxMessage>>,
 }
 
 impl Resumptions {

@@ -15,6 +15,7 @@ use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_range::jobs::limits::OPEN_BYTES_MAX;
 use bifro_range::jobs::{Dispatcher, DispatcherEffect, DispatcherRef, FromWorker, Order, Site, ToWorker, WorkerRef};
+use litemap::LiteMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -34,7 +35,7 @@ type QueueName = (TenantName, Arc<str>);
 struct Queue {
     tenant: Arc<TenantCtx>,
     workers: BTreeMap<WorkerRef, Offer>,
-    dispatchers: BTreeMap<Share, u64>,
+    dispatchers: LiteMap<Share, u64>,
 }
 
 /// A dispatcher, and what its driver needs.
@@ -165,7 +166,7 @@ impl Dispatchers {
                     self.review_one(&name);
                 }
                 self.for_each(&name, |machine| machine.handle_offer(worker, offer.window));
-                let new = || Queue { tenant: tenant.clone(), workers: BTreeMap::new(), dispatchers: BTreeMap::new() };
+                let new = || Queue { tenant: tenant.clone(), workers: BTreeMap::new(), dispatchers: LiteMap::new() };
                 self.queues.entry(name).or_insert_with(new).workers.insert(worker, offer);
             }
             (FromWorker::Gone(queue), Some(tenant)) => self.remove_worker(&(tenant.name.clone(), queue), worker),

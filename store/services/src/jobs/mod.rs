@@ -11,12 +11,13 @@ mod dispatchers;
 use super::context::Context;
 use super::links::Peer;
 use super::wire::Remote;
+use crate::small::extract;
 use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::time::{Instant, earlier};
 use bifro_range::jobs::{FromWorker, Site, Supervisor, SupervisorEffect, ToWorker, WorkerRef};
 use dispatchers::Dispatchers;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 /// A message between the job services of two shards.
 #[derive(Clone, Debug)]
@@ -35,7 +36,7 @@ pub(crate) struct JobService {
     supervisor: Supervisor,
     pub(crate) dispatchers: Dispatchers,
     /// The sites whose gateway is this shard.
-    sites: BTreeMap<Peer, Site>,
+    sites: LiteMap<Peer, Site>,
     last_link: u32,
 }
 
@@ -123,7 +124,7 @@ impl JobService {
 
     /// The links from some peers have ended, or are replaced.
     pub(crate) fn lose_peers(&mut self, cx: &mut Context, is_lost: impl Fn(Peer) -> bool) {
-        for (_, site) in self.sites.extract_if(.., |&peer, _| is_lost(peer)) {
+        for (_, site) in extract(&mut self.sites, |&peer, _| is_lost(peer)) {
             cx.out.broadcast(JobMessage::Lost(site));
         }
     }

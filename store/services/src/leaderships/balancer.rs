@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::dist::DistService;
 use crate::inbox::InboxService;
 use crate::ranges::inbox_id;
+use crate::small::SmallSet;
 use crate::wire::Remote;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx};
 use bifro_core::nodes::{Node, Nodes, State};
@@ -28,7 +29,6 @@ use bifro_core::timing::{
 };
 use bifro_store::host::Host;
 use bifro_store::wal::Space;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Decides when replicas and leaderships move.
@@ -47,7 +47,7 @@ pub(crate) struct Balancer {
     pub(crate) transfers: Transfers,
     stop: Option<Stop>,
     /// Ranges that an operator wants this node to lead, until a node joins, leaves or changes.
-    pinned: BTreeSet<RangeIdx>,
+    pinned: SmallSet<RangeIdx>,
 }
 
 impl Balancer {
@@ -67,7 +67,7 @@ impl Balancer {
             || before.spread != nodes.spread
         {
             self.nodes_changed_at = now;
-            self.pinned.clear();
+            self.pinned = SmallSet::default();
         }
         let known = before.hosts();
         if nodes.hosts().iter().any(|host| known.binary_search(host).is_err()) {

@@ -10,12 +10,12 @@ use bifro_core::ids::{NodeId, RangeIdx};
 use bifro_core::nodes::Nodes;
 use bifro_core::time::Instant;
 use bifro_range::inbox::Grace;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Graces {
     /// The processes that this shard has seen die, by nonce, each with its grace.
-    dead: BTreeMap<u64, (NodeId, Grace)>,
+    dead: LiteMap<u64, (NodeId, Grace)>,
     /// When this process has joined the others. A member that was silent then has a grace from then on.
     joined_at: Option<Instant>,
 }
@@ -36,7 +36,7 @@ impl Graces {
             self.dead.insert(node.nonce, (node.id, grace));
         }
         nodes.others.iter().for_each(|node| _ = self.dead.remove(&node.nonce));
-        for (_, grace) in self.dead.values_mut().filter(|(id, _)| nodes.has_ended(*id)) {
+        for (_, (_, grace)) in self.dead.iter_mut().filter(|(_, (id, _))| nodes.has_ended(*id)) {
             grace.ends_at = grace.ends_at.min(now);
         }
         self.dead != known || self.joined_at.is_some_and(|at| now < at + nodes.grace)

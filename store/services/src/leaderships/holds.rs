@@ -10,12 +10,13 @@ use super::{LeadershipMessage, Notice};
 use crate::context::Context;
 use crate::inbox::InboxService;
 use crate::links::Peer;
+use crate::small::retain_mut;
 use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::time::Instant;
 use bifro_core::timing::TRANSFER_HOLD_MAX;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::time::Duration;
 
 /// The pause after transfers is as long as they were, within these bounds. Other shards may hold a little longer than
@@ -50,7 +51,7 @@ struct Hold {
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     /// By range and leader. The next transfer can begin before this shard has seen the end of the last one.
-    open: BTreeMap<(RangeIdx, NodeIdx), Hold>,
+    open: LiteMap<(RangeIdx, NodeIdx), Hold>,
     /// The ranges of `open`, in order.
     ranges: Vec<RangeIdx>,
     last_token: u64,
@@ -100,7 +101,7 @@ impl Holds {
     }
 
     pub(crate) fn driver_settled(&mut self, token: u64) {
-        if let Some(hold) = self.open.values_mut().find(|hold| hold.awaited == Awaited::Driver { token }) {
+        if let Some((_, hold)) = self.open.iter_mut().find(|(_, hold)| hold.awaited == Awaited::Driver { token }) {
             hold.awaited = Awaited::Requests;
         }
     }
@@ -114,7 +115,7 @@ impl Holds {
         table: &LeaderTable,
         announcer: &Announcer,
     ) {
-        self.open.retain(|&(range, leader), hold| {
+        retain_mut(&mut self.open, |&(range, leader), hold| {
             let round = hold.round;
             match &hold.awaited {
                 Awaited::Peers(peers) if !peers.iter().any(|&peer| announcer.has_peer(peer)) => {
@@ -138,7 +139,10 @@ impl Holds {
             cx.metrics.transfer_holds_expired.add((is_needed && hold.until <= now).into());
             is_needed && now < hold.until
         });
-        let is_held = |range| self.open.range((range, NodeIdx::HERE)..).next().is_some_and(|(of, _)| of.0 == range);
+        let is_held = |range| {
+            let (Ok(at) | Err(at)) = self.open.find_index(&(range, NodeIdx::HERE));
+            self.open.get_indexed(at).is_some_and(|(of, _)| of.0 == range)
+        };
         for range in self.ranges.extract_if(.., |range| !is_held(*range)) {
             inbox.client().release(cx, now, range);
             self.pause_until = now + now.since(self.begun_at).clamp(PAUSE_MIN, PAUSE_MAX);

@@ -17,6 +17,7 @@
 use crate::context::{Context, Layout};
 use crate::inbox::InboxService;
 use crate::ranges::{TERM_MAX, first_seq, inbox_id};
+use crate::small::SmallSet;
 use bifro_core::ids::RangeIdx;
 use bifro_core::ports::Completion;
 use bifro_core::tenant::{TenantCtx, TenantName};
@@ -26,7 +27,6 @@ use bifro_store::fatal::Fatal;
 use bifro_store::host::StorageCells;
 use bifro_store::kv::Pair;
 use hashbrown::HashMap;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Unconfirmed routes of opening ranges. At the limit, the next loaded range waits.
@@ -66,7 +66,7 @@ impl Stage {
 pub(super) struct Lifecycle {
     stages: Vec<Stage>,
     /// The ranges that are [`Stage::Loaded`].
-    loaded: BTreeSet<RangeIdx>,
+    loaded: SmallSet<RangeIdx>,
     /// The routes of all ranges that are [`Stage::Opening`].
     opening_routes: usize,
     find_tenant: FindTenant,
@@ -77,7 +77,7 @@ pub(super) struct Lifecycle {
 impl Lifecycle {
     pub(super) fn new(layout: &Layout, find_tenant: FindTenant, fatal: Fatal, cells: Arc<StorageCells>) -> Self {
         let stages = layout.local_ranges().map(|_| Stage::Following).collect();
-        Self { stages, loaded: BTreeSet::new(), opening_routes: 0, find_tenant, fatal, cells }
+        Self { stages, loaded: SmallSet::default(), opening_routes: 0, find_tenant, fatal, cells }
     }
 
     pub(super) fn ranges_led(&self, layout: Layout) -> impl Iterator<Item = RangeIdx> {

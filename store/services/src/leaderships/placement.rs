@@ -2,11 +2,11 @@
 
 use super::distances::Proximity;
 use crate::ranges::inbox_id;
+use crate::small::SmallSet;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx, keyed_hash};
 use bifro_core::nodes::Nodes;
 use bifro_core::spread::Spread;
 use bifro_raft::Membership;
-use std::collections::BTreeSet;
 
 /// The largest lag, in entries, at which a learner becomes a voter.
 pub(super) const LAG_MAX: u64 = 256;
@@ -45,12 +45,14 @@ pub(super) fn wanted(range: RangeId, hosts: &[NodeId], spread: &Spread) -> Vec<N
 }
 
 /// The nodes that have the replicas of these ranges, unless replicas are moving.
-pub(crate) fn likely_replicas(nodes: &Nodes, mut ranges: impl Iterator<Item = RangeIdx>) -> BTreeSet<NodeId> {
-    let (hosts, mut all) = (nodes.hosts(), BTreeSet::new());
+pub(crate) fn likely_replicas(nodes: &Nodes, mut ranges: impl Iterator<Item = RangeIdx>) -> SmallSet<NodeId> {
+    let (hosts, mut all) = (nodes.hosts(), SmallSet::default());
     while all.len() < hosts.len()
         && let Some(range) = ranges.next()
     {
-        all.extend(wanted(inbox_id(range), &hosts, &nodes.spread));
+        for node in wanted(inbox_id(range), &hosts, &nodes.spread) {
+            all.insert(node);
+        }
     }
     all
 }

@@ -1,8 +1,8 @@
 //! A node that stops gives its leaderships away in *waves*. Clients wait for one wave, and not for all ranges.
 
+use crate::small::SmallSet;
 use bifro_core::ids::{NodeId, RangeIdx};
 use bifro_core::time::Instant;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A wave ends with the range that reaches this many sessions. The shards of a node share the number. Smaller waves
@@ -17,13 +17,13 @@ const RANGE_SESSIONS_MIN: u64 = 256;
 pub(super) struct Stop {
     late_at: Instant,
     /// Each range is tried once. Nodes that stop together would otherwise pass it back and forth.
-    tried: BTreeSet<RangeIdx>,
+    tried: SmallSet<RangeIdx>,
     has_more: bool,
 }
 
 impl Stop {
     pub(super) fn new(now: Instant, within: Duration) -> Self {
-        Self { late_at: now + within / 2, tried: BTreeSet::new(), has_more: true }
+        Self { late_at: now + within / 2, tried: SmallSet::default(), has_more: true }
     }
 
     /// Whether the time for waves is over.

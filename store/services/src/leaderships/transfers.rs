@@ -19,12 +19,12 @@ use crate::context::Context;
 use crate::inbox::InboxService;
 use crate::mutation::Mutation;
 use crate::ranges::inbox_id;
+use crate::small::retain_mut;
 use bifro_core::ids::{NodeId, RangeIdx};
 use bifro_core::time::Instant;
 use bifro_core::timing::{LEADERS_BALANCED_AFTER, TRANSFER_PREPARED_WITHIN, TRANSFER_QUEUED_MAX};
 use bifro_store::host::Gate;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 
 /// How much a transfer is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +65,7 @@ struct Transfer {
 /// The transfers of the ranges that this shard leads.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    open: BTreeMap<RangeIdx, Transfer>,
+    open: LiteMap<RangeIdx, Transfer>,
     last_round: u64,
     /// A transfer has made clients wait in vain. The next one would probably do the same.
     resting_until: Instant,
@@ -134,7 +134,7 @@ impl Transfers {
 
     /// Takes each transfer as far as it can go. The queued ones begin together, if they `may_begin`.
     pub(super) fn advance(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService, may_begin: bool) {
-        self.open.retain(|&range, transfer| {
+        retain_mut(&mut self.open, |&range, transfer| {
             if transfer.stage == Stage::Queued && (may_begin || transfer.deadline <= now) {
                 (transfer.stage, transfer.deadline) = (Stage::Wanted, now + TRANSFER_PREPARED_WITHIN);
             }

@@ -3,13 +3,13 @@
 use crate::context::Context;
 use crate::dist::FromExporter;
 use crate::links::NodeList;
+use crate::small::extract;
 use crate::wire::Remote;
 use bifro_core::ids::NodeIdx;
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::timing::ROUTE_LEASE_OVER;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 
 /// Which nodes may hold a lease from this shard.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(crate) struct Grants {
     /// Requests wait for the next turn. Only its time is surely later than theirs, and leases are counted from it.
     requests: Vec<(NodeIdx, u64)>,
     /// Nodes that are declared dead, and when their leases are surely over.
-    dead: BTreeMap<NodeIdx, Instant>,
+    dead: LiteMap<NodeIdx, Instant>,
 }
 
 impl Grants {
@@ -55,7 +55,9 @@ impl Grants {
     /// A node is declared dead. Returns true if it may still hold a lease.
     pub(crate) fn remove_node(&mut self, now: Instant, node: NodeIdx) -> bool {
         let over = self.granted_at.remove(&node).map(|at| at + ROUTE_LEASE_OVER).filter(|over| *over > now);
-        self.dead.extend(over.map(|over| (node, over)));
+        if let Some(over) = over {
+            self.dead.insert(node, over);
+        }
         over.is_some()
     }
 
@@ -65,6 +67,6 @@ impl Grants {
 
     /// Returns the dead nodes whose leases are over now.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> NodeList {
-        self.dead.extract_if(.., |_, over| *over <= now).map(|(node, _)| node).collect()
+        extract(&mut self.dead, |_, over| *over <= now).into_iter().map(|(node, _)| node).collect()
     }
 }

@@ -35,13 +35,13 @@ use super::context::Context;
 use super::dist::FromImporter;
 use super::links::{Links, Peer};
 use super::wire::Remote;
+use crate::small::extract;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::nodes::Node;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{EARLIER_LEASES_OVER, ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
 use cells::CellView;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// When leases of any kind are renewed next. All use the same moments, so that they share wake-ups and datagrams. So do
@@ -91,13 +91,13 @@ pub(crate) struct Leases {
     /// The start of the turn, by the lease clock.
     now: Instant,
     /// One for each peer whose link to this shard is up.
-    held: BTreeMap<Peer, Lease>,
+    held: LiteMap<Peer, Lease>,
     /// When the first lease of a synced peer ends.
     until: Instant,
     renew_at: Option<Instant>,
     is_retiring: bool,
     /// The latest report about each peer that has a lease.
-    reports: BTreeMap<Peer, SyncState>,
+    reports: LiteMap<Peer, SyncState>,
     cells: CellView,
     unsynced: Vec<NodeIdx>,
     silent: Vec<NodeIdx>,
@@ -114,11 +114,11 @@ impl Leases {
     pub(crate) fn new(shard: ShardId, cells: Arc<LeaseCells>) -> Self {
         Self {
             now: Instant::default(),
-            held: BTreeMap::new(),
+            held: LiteMap::new(),
             until: Instant::NEVER,
             renew_at: None,
             is_retiring: false,
-            reports: BTreeMap::new(),
+            reports: LiteMap::new(),
             cells: CellView::new(shard, cells),
             unsynced: Vec::new(),
             silent: Vec::new(),
@@ -187,8 +187,11 @@ impl Leases {
         self.silent.clear();
         self.copying.clear();
         for &Node { idx: node, shards, .. } in &links.nodes().others {
-            let mut reports =
-                self.reports.range(Peer { node, shard: ShardId(0) }..Peer { node, shard: ShardId(shards) });
+            let [first, end] = [0, shards].map(|shard| {
+                let (Ok(at) | Err(at)) = self.reports.find_index(&Peer { node, shard: ShardId(shard) });
+                at
+            });
+            let mut reports = self.reports.as_slice()[first..end].iter();
             let is_silent = reports.clone().count() < shards.into() || !links.is_up(node);
             let is_trusted = reports.clone().all(|(peer, _)| self.cells.trusts(links.arrives_at(*peer)));
             self.silent.extend(is_silent.then_some(node));
@@ -244,7 +247,7 @@ impl Leases {
     /// A node has died. Other shards may learn that later than this one.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, node: NodeIdx) {
         self.reports.retain(|peer, _| peer.node != node);
-        let lost: Vec<_> = self.held.extract_if(.., |peer, _| peer.node == node).collect();
+        let lost = extract(&mut self.held, |peer, _| peer.node == node);
         for (peer, _) in lost.into_iter().filter(|(_, lease)| lease.reported.is_some()) {
             self.report(cx, peer, SyncState::Unsynced);
         }

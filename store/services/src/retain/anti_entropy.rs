@@ -27,7 +27,8 @@ use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_range::retain::{BUCKETS, Bookmark, bucket_of};
 use bifro_store::window::Window;
-use std::collections::{BTreeMap, VecDeque};
+use litemap::LiteMap;
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 /// Ranges whose digests are sent in one step. Few in tests, like the next two, so that other events come in between.
@@ -168,7 +169,7 @@ impl RetainService {
 
     /// Fills the room that is left in a step. Returns the bytes that it has used.
     fn send_offers(&self, cx: &mut Context, via: Via, listings: &mut VecDeque<Listing>, room: usize) -> usize {
-        let mut offers: BTreeMap<TenantIdx, Vec<Offer>> = BTreeMap::new();
+        let mut offers: LiteMap<TenantIdx, Vec<Offer>> = LiteMap::new();
         let (mut visited, mut bytes) = (0, 0);
         while let Some(listing) = listings.front_mut() {
             let rest = self.table(cx, listing.range).walk(&listing.from, |tenant, topic, version| {

@@ -13,21 +13,21 @@
 use super::Progress;
 use super::retain_nodes;
 use crate::links::{Links, Peer};
+use crate::small::SmallSet;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::nodes::Node;
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::{RETAIN_NODE_SILENCE_MAX, RETAIN_NODES_MET_WITHIN, RETURNING_RETAIN_NODE_WAIT};
 use litemap::LiteMap;
-use std::collections::BTreeSet;
 
 /// What this shard may lack of the other retain nodes.
 #[derive(Debug, Default)]
 pub(super) struct Freshness {
     /// Peers whose comparison has finished, each with the shard here where that link arrives.
-    finished: BTreeSet<(Peer, ShardId)>,
+    finished: SmallSet<(Peer, ShardId)>,
     /// Nodes that have answered all offers of this shard, while that link is up.
-    offered: BTreeSet<NodeIdx>,
+    offered: SmallSet<NodeIdx>,
     /// Nodes without a valid lease.
     unsynced: Vec<NodeIdx>,
     /// Live retain nodes that this shard has not caught up with, and when it gives up on each.
@@ -69,7 +69,7 @@ impl Freshness {
     /// Takes the report of the shard `at`, where the peer's link arrives.
     pub(super) fn note(&mut self, links: &Links, now: Instant, (peer, at): (Peer, ShardId), progress: Progress) {
         match progress {
-            Progress::Begun | Progress::Lost => _ = self.finished.remove(&(peer, at)),
+            Progress::Begun | Progress::Lost => self.finished.remove(&(peer, at)),
             Progress::Finished => _ = self.finished.insert((peer, at)),
             Progress::Step(_) => {}
         }

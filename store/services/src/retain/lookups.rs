@@ -14,7 +14,8 @@ use bifro_core::ports::{Completion, Flush, PortError, RetainAnswer, RetainReques
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::traffic::Service;
-use std::collections::{BTreeMap, VecDeque};
+use hashbrown::HashMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// How long a lookup waits for a reachable retain node. Publishers give up at about the same time.
@@ -31,7 +32,7 @@ struct Lookup {
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
     /// With the node that was asked.
-    sent: BTreeMap<ReqId, (NodeIdx, Lookup)>,
+    sent: HashMap<ReqId, (NodeIdx, Lookup)>,
     /// While no retain node is reachable. Each with the time at which it fails, the earliest first.
     waiting: VecDeque<(Instant, ReqId, Lookup)>,
 }
@@ -71,7 +72,9 @@ impl Lookups {
 
     /// The link to a node has ended. Its lookups go to another retain node.
     pub(super) fn fail_over(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        for (req, (_, lookup)) in self.sent.extract_if(.., |_, (asked, _)| *asked == node) {
+        let mut failed = Vec::from_iter(self.sent.extract_if(|_, (asked, _)| *asked == node));
+        bifro_core::sort::by_key(&mut failed, |(req, _)| *req);
+        for (req, (_, lookup)) in failed {
             self.waiting.push_back((now + RETAIN_NODE_TIMEOUT, req, Lookup { found: Vec::new(), ..lookup }));
         }
         self.send_waiting(cx, now);

@@ -36,6 +36,7 @@ use super::completions;
 use super::context::{Context, Layout};
 use super::ranges::RangeSet;
 use super::wire::Remote;
+use crate::small::SmallSet;
 use anti_entropy::Comparison;
 use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
@@ -57,7 +58,7 @@ use ranges::SearchBudget;
 use replication::Replication;
 use requests::{RemoteRequests, remote_request_of};
 use searches::{Page, Searches};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use steps::Steps;
 
 /// Searches that have waited and are begun in one turn.
@@ -82,7 +83,7 @@ pub(crate) struct RetainService {
     requests: RemoteRequests,
     comparisons: LiteMap<NodeIdx, Comparison>,
     /// Nodes whose comparison has finished, while that link is up.
-    compared: BTreeSet<NodeIdx>,
+    compared: SmallSet<NodeIdx>,
     /// When comparisons are repeated.
     repeat_at: Option<Instant>,
     /// When the ranges next note with which nodes they are in step.
@@ -113,7 +114,7 @@ impl RetainService {
             lookups: Lookups::default(),
             requests: RemoteRequests::default(),
             comparisons: LiteMap::new(),
-            compared: BTreeSet::new(),
+            compared: SmallSet::default(),
             repeat_at: None,
             in_step_due_at: Instant::default(),
             steps: Steps::default(),
@@ -271,7 +272,7 @@ impl RetainService {
         self.searches.validate();
         self.replication.validate(&cx.links);
         self.lookups.validate(&cx.links);
-        let mut compared = self.comparisons.keys().chain(&self.compared);
+        let mut compared = self.comparisons.keys().chain(self.compared.iter());
         assert!(compared.all(|&node| cx.links.is_up(node)), "a comparison ends with its link");
     }
 

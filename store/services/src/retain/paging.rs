@@ -16,7 +16,6 @@ use bifro_store::host::{Read, ReadDone};
 use bifro_store::kv::Priority;
 use hashbrown::HashMap;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 
 /// The payloads in memory may use the budget divided by this.
 const CACHE_BUDGET_PARTS: u64 = 8;
@@ -64,13 +63,13 @@ pub(super) struct Paging {
     cached_bytes_max: u64,
     /// The position of the range that gives up a payload next.
     next_range: usize,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: HashMap<u64, Waiting>,
     last_token: u64,
 }
 
 impl Default for Paging {
     fn default() -> Self {
-        Self { cached_bytes_max: u64::MAX, next_range: 0, waiting: BTreeMap::new(), last_token: 0 }
+        Self { cached_bytes_max: u64::MAX, next_range: 0, waiting: HashMap::new(), last_token: 0 }
     }
 }
 

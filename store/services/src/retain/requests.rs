@@ -3,13 +3,14 @@
 use super::searches::Searches;
 use crate::context::Context;
 use crate::links::Peer;
+use crate::small::SmallSet;
 use crate::wire::Remote;
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::pause::Pause;
 use bifro_core::ports::{RetainAnswer, RetainedMessage, RetainedRest};
 use bifro_core::time::Instant;
 use bifro_core::timing::STALE_INPUT_READ_WITHIN;
-use std::collections::{BTreeMap, BTreeSet};
+use hashbrown::HashMap;
 use std::sync::Arc;
 
 /// The approximate size of one chunk of a result.
@@ -40,16 +41,16 @@ struct RemoteRequest {
 /// The remote requests that this shard serves.
 #[derive(Debug, Default)]
 pub(super) struct RemoteRequests {
-    open: BTreeMap<u64, RemoteRequest>,
+    open: HashMap<u64, RemoteRequest>,
     last: u64,
     /// For a short time after a pause: the end of that time, and the peers with a newer link.
-    doubt: Option<(Instant, BTreeSet<Peer>)>,
+    doubt: Option<(Instant, SmallSet<Peer>)>,
 }
 
 impl RemoteRequests {
     pub(super) fn handle_pause(&mut self, pause: Pause) {
         if pause.may_be_long() {
-            self.doubt = Some((pause.ended_at + STALE_INPUT_READ_WITHIN, BTreeSet::new()));
+            self.doubt = Some((pause.ended_at + STALE_INPUT_READ_WITHIN, SmallSet::default()));
         }
     }
 

@@ -86,7 +86,7 @@ impl RangeServices {
             let leaders = ranges_of(matches).filter_map(|range| cluster.lead(range).node);
             disks.extend(leaders.map(|node| nodes.get(node).map_or(nodes.me, |node| node.id)));
             if cluster.is_replicated {
-                disks.extend(likely_replicas(nodes, ranges));
+                disks.extend(likely_replicas(nodes, ranges).iter());
             }
         }
         let blob = message.blob().expect("the caller has made it");

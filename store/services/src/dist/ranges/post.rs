@@ -14,7 +14,6 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 
 /// Where a request has come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,11 +43,11 @@ pub enum RangeMessage {
 /// The notes of this turn, by their receiver and whether they are urgent.
 #[derive(Debug, Default)]
 pub(super) struct Post {
-    requests: BTreeMap<(NodeIdx, bool), Vec<Note<Request>>>,
-    replies: BTreeMap<(Sender, bool), Vec<Note<Reply>>>,
+    requests: LiteMap<(NodeIdx, bool), Vec<Note<Request>>>,
+    replies: LiteMap<(Sender, bool), Vec<Note<Reply>>>,
     /// Each of these reports includes the earlier ones of its range, so only the last is sent.
-    installed: BTreeMap<RangeIdx, (NodeIdx, Request)>,
-    renewals: BTreeMap<NodeIdx, Renewal>,
+    installed: LiteMap<RangeIdx, (NodeIdx, Request)>,
+    renewals: LiteMap<NodeIdx, Renewal>,
 }
 
 impl Post {
@@ -68,18 +67,18 @@ impl Post {
     }
 
     pub(super) fn flush(&mut self, cx: &mut Context, now: Instant) {
-        while let Some((node, renewal)) = self.renewals.pop_first() {
+        for (node, renewal) in std::mem::take(&mut self.renewals) {
             renewal.send(cx, now, node);
         }
-        while let Some((range, (node, body))) = self.installed.pop_first() {
+        for (range, (node, body)) in std::mem::take(&mut self.installed) {
             self.requests.entry((node, false)).or_default().push(Note { range: range.0, body });
         }
-        while let Some(((node, _), notes)) = self.requests.pop_first() {
+        for ((node, _), notes) in std::mem::take(&mut self.requests) {
             if cx.links.is_up(node) {
                 cx.send_remote(Via::To(node), None, &Remote::RangeRequests(notes));
             }
         }
-        while let Some(((Sender { peer, arrival }, _), notes)) = self.replies.pop_first() {
+        for ((Sender { peer, arrival }, _), notes) in std::mem::take(&mut self.replies) {
             cx.out.send(arrival, RangeMessage::Replies { peer, notes });
         }
     }
