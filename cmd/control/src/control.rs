@@ -283,8 +283,13 @@ impl Control {
     }
 
     pub fn event_sink(&self, shard: ShardId) -> EventSink {
+        self.local.reporter.clone().sink(shard)
+    }
+
+    /// What a shard calls with the tenant of each new subscriber to `$SYS`.
+    pub fn sys_subscribers(&self) -> Box<dyn Fn(&str) + Send> {
         let sys = self.sys.clone();
-        self.local.reporter.clone().sink(shard, Box::new(move |tenant| sys.note_subscriber(tenant)))
+        Box::new(move |tenant| sys.note_subscriber(tenant))
     }
 
     pub fn webhook_runtime(&self) -> Handle {

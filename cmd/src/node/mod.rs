@@ -414,7 +414,7 @@ fn spawn_shards(
             // A full mailbox drops the answer; the client's CONNECT deadline then ends the attempt.
             let _ = sender.send(Command::Auth { req, outcome });
         });
-        let (events, beat) = (control.event_sink(shard), seed.beat.clone());
+        let (events, wants_sys, beat) = (control.event_sink(shard), control.sys_subscribers(), seed.beat.clone());
         let authenticator = Box::new(auth.for_shard(shard, reply));
         let (settings, authorizer, tenants, storage) =
             (settings.clone(), rights.clone(), tenants.clone(), storage.clone());
@@ -428,8 +428,19 @@ fn spawn_shards(
             });
             let Some(services) = storage.services(shard, metrics.clone(), wake, clock.now(), &tenants) else { return };
             let ring = Ring::new(ring).unwrap_or_else(|error| panic!("the network ring cannot be made: {error}"));
+            let broker = BrokerParts {
+                shard,
+                settings,
+                metrics,
+                events,
+                wants_sys,
+                services,
+                authenticator,
+                authorizer,
+                tenants,
+            };
             let parts = ShardParts {
-                broker: BrokerParts { shard, settings, metrics, events, services, authenticator, authorizer, tenants },
+                broker,
                 beat: beat.for_shard(),
                 mesh,
                 inlet,

@@ -7,7 +7,6 @@ use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
 use super::subscriptions::Subscription;
 use super::{Broker, ShardMessage};
-use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{InboxSeq, ReqId, Slot, publisher_key};
 use bifro_core::jobs::Fate;
 use bifro_core::plugin::AuthRequest;
@@ -119,9 +118,18 @@ impl Broker {
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: None }));
             }
             Effect::Unregister => self.release_client_id(slot),
-            Effect::Reidentified(_) => self.clients.schedule(slot),
+            Effect::Reidentified(_) => {
+                self.resume_worker(slot);
+                self.clients.schedule(slot);
+            }
             Effect::Close(closed) => self.session_closed(slot, closed),
-            Effect::Event(event) => self.session_event(slot, event),
+            Effect::Connected => self.session_connected(slot),
+            Effect::WantsSys => {
+                if let Some((client, _)) = self.clients.identity(slot) {
+                    (self.wants_sys)(&client.tenant);
+                }
+            }
+            Effect::Event(event) => self.clients.report(event),
         }
     }
 
@@ -132,13 +140,10 @@ impl Broker {
         }
     }
 
-    fn session_event(&mut self, slot: Slot, event: Report) {
-        if event.kind == EventKind::ClientConnected {
-            self.arrivals.note_connected(self.now, slot);
-            self.resume_worker(slot);
-            self.publish_presence(slot, None);
-        }
-        self.clients.report(event);
+    fn session_connected(&mut self, slot: Slot) {
+        self.arrivals.note_connected(self.now, slot);
+        self.resume_worker(slot);
+        self.publish_presence(slot, None);
     }
 
     fn authenticate(&mut self, slot: Slot, request: AuthRequest) {

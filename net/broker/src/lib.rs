@@ -108,6 +108,8 @@ pub struct BrokerParts {
     pub metrics: Arc<ShardMetrics>,
     /// Where events go.
     pub events: EventSink,
+    /// Gets the tenant of each new subscriber to `$SYS`.
+    pub wants_sys: Box<dyn Fn(&str)>,
     /// Its end of the services.
     pub services: RangeServices,
     /// Its authentication chain.
@@ -139,6 +141,7 @@ pub struct Broker {
     remotes: Remotes,
     services: Port,
     authenticator: Box<dyn Authenticator>,
+    wants_sys: Box<dyn Fn(&str)>,
     arrivals: arrivals::Arrivals,
     /// Messages for other shards, handed to the mesh once per turn.
     to_peers: Vec<(ShardId, ShardMessage)>,
@@ -171,7 +174,17 @@ pub struct Broker {
 impl Broker {
     /// A broker without connections.
     pub fn new(parts: BrokerParts, now: Instant) -> Self {
-        let BrokerParts { shard, settings, metrics, events, mut services, authenticator, authorizer, tenants } = parts;
+        let BrokerParts {
+            shard,
+            settings,
+            metrics,
+            events,
+            wants_sys,
+            mut services,
+            authenticator,
+            authorizer,
+            tenants,
+        } = parts;
         metrics.memory_budget_bytes.set(settings.shard_budget_bytes);
         services.set_memory_budget(settings.shard_budget_bytes);
         let tenants = tenants::TenantTable::new(tenants);
@@ -188,6 +201,7 @@ impl Broker {
             settings,
             metrics,
             authenticator,
+            wants_sys,
             to_peers: Vec::new(),
             nodes: Arc::new(Nodes::alone(NodeId(0))),
             clocks: clocks::Clocks::default(),

@@ -15,7 +15,6 @@ use crate::logging::EventLog;
 use bifro_broker::EventSink;
 use bifro_core::event::{EventKind, Setting};
 use bifro_core::ids::{NodeId, ShardId};
-use bifro_mqtt::topic::SYS_PREFIX;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
@@ -54,20 +53,14 @@ impl Reporter {
         self.reconnects.forget(tenant);
     }
 
-    /// Where a shard's events go. `wants_sys` gets the tenant of each new subscriber to `$SYS`.
-    pub fn sink(self: Arc<Self>, shard: ShardId, wants_sys: Box<dyn Fn(&str) + Send + Sync>) -> EventSink {
+    /// Where a shard's events go.
+    pub fn sink(self: Arc<Self>, shard: ShardId) -> EventSink {
         Arc::new(move |event| {
             self.log.log_event(shard.index(), event);
             self.refusals.note(&self, event);
             self.reconnects.note(event);
             if matches!(event.setting, Some(Setting::Tenant(key)) if key.starts_with("quota.")) {
                 self.quota_reached.notify_one();
-            }
-            if event.kind == EventKind::SubAcked
-                && event.topic.as_deref().is_some_and(|filter| filter.contains(SYS_PREFIX))
-                && let Some(tenant) = event.tenant()
-            {
-                wants_sys(tenant);
             }
             if let Some((tap, _)) = self.webhook.get().filter(|(_, kinds)| kinds.contains(&event.kind)) {
                 tap.offer(&self, || event::logged(&self, event));

@@ -2,6 +2,7 @@
 
 use super::PublishToken;
 use crate::packet::PacketId;
+use crate::topic::SYS_PREFIX;
 use crate::wire::Wire;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -74,6 +75,13 @@ impl Outbox<'_> {
     /// Adds an event.
     pub(super) fn event(&mut self, event: Event) {
         self.effects.push(Effect::Event(event));
+    }
+
+    /// A subscription is granted or resumed. `full` may begin with the name of a shared group.
+    pub(super) fn note_subscription(&mut self, full: &str) {
+        if full.contains(SYS_PREFIX) {
+            self.effects.push(Effect::WantsSys);
+        }
     }
 
     /// Commits one inbox message. Consecutive commits share one effect.
@@ -170,6 +178,8 @@ pub enum Effect {
     /// [`Session::handle_attached`](super::Session::handle_attached) and an empty
     /// [`Attached`](bifro_core::ports::Attached).
     Discard,
+    /// A successful CONNACK is on the wire. Emitted once.
+    Connected,
     /// Make a subscription (or replace the options of one); answer with
     /// [`Session::handle_subscribed`](super::Session::handle_subscribed).
     Subscribe {
@@ -197,6 +207,8 @@ pub enum Effect {
         /// Group, if shared.
         group: Option<GroupName>,
     },
+    /// A subscription to `$SYS` is granted or resumed. Statistics are published only for tenants that have one.
+    WantsSys,
     /// An operator's change of a subscription is done, with the code that the client would have got. In order.
     Applied(Reason),
     /// Look up retained messages; answer with [`Session::handle_retained`](super::Session::handle_retained).
@@ -260,7 +272,7 @@ pub enum Effect {
     Reidentified(Client),
     /// Send what is on the wire, then close the connection. Always the last effect of a session.
     Close(Closed),
-    /// Report an event.
+    /// Report an event. It is only for people to read: what the driver must do has an effect of its own.
     Event(Event),
 }
 

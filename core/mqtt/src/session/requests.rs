@@ -216,6 +216,7 @@ impl Session {
         let mut event = self.event_of(EventKind::SubAcked, "").on(&filter.full);
         event.qos = Some(filter.options.qos);
         out.event(event);
+        out.note_subscription(&filter.full);
         let is_subscribed = self.subscriptions.as_deref().is_some_and(|table| table.find(&filter.full).is_some());
         if filter.wants_retained && is_subscribed {
             self.look_up(cx, filter, arrival, out);

@@ -8,7 +8,6 @@ use super::queue::Queued;
 use super::{Cx, Effect, Outbox, PublishToken, Session, Violation};
 use crate::packet::PacketId;
 use crate::reason::Reason;
-use crate::topic::SYS_PREFIX;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -54,16 +53,14 @@ impl Session {
             return self.fail(cx, Violation::ConnAckTooLarge, out);
         }
         self.flags.set(Flag::Started, true);
+        out.effects.push(Effect::Connected);
         self.event(EventKind::ClientConnected, if present { "session present" } else { "" }, out);
         if !present {
             self.event(EventKind::MqttSessionStart, "", out);
         }
         self.keep_for_re_authentication(*connecting);
         for (filter, options) in subscriptions {
-            // Statistics are published only for tenants that are known to have a subscriber.
-            if filter.starts_with(SYS_PREFIX) {
-                out.event(self.event_of(EventKind::SubAcked, "resumed").on(&filter));
-            }
+            out.note_subscription(&filter);
             self.subscriptions.get_or_insert_default().set(&filter, options, None);
         }
         // Permissions may have changed while the client was away.

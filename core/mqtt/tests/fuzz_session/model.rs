@@ -214,7 +214,8 @@ impl Model {
             Effect::Redeliver { .. } => assert!(!self.persistent),
             Effect::Applied(_) => unreachable!("no operator takes part"),
             Effect::Close(_) => self.closes += 1,
-            Effect::PublishWill(_) | Effect::Reidentified(_) | Effect::Event(_) => {}
+            Effect::Connected => assert_eq!(self.registers, 1, "a connected session owns its client id"),
+            Effect::PublishWill(_) | Effect::WantsSys | Effect::Reidentified(_) | Effect::Event(_) => {}
         }
     }
 

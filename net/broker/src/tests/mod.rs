@@ -199,6 +199,7 @@ impl Node {
                 settings: settings.clone(),
                 metrics,
                 events: setup.events.clone(),
+                wants_sys: Box::new(|_| {}),
                 services,
                 authenticator: Box::new(Everybody),
                 authorizer: Arc::new(Except("")),

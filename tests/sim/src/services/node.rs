@@ -165,6 +165,7 @@ impl Node {
                 settings: settings.clone(),
                 metrics,
                 events: events.clone(),
+                wants_sys: Box::new(|_| {}),
                 services: world
                     .options
                     .planted(services.unwrap_or_else(|error| panic!("{id} does not start: {error}"))),

@@ -1,6 +1,6 @@
 //! Enhanced authentication [MQTT5-4.12].
 
-use super::rig::{Rig, connect, props};
+use super::rig::{Lines, Rig, connect, props};
 use crate::packet::{Auth, Packet};
 use crate::property::{Properties, PropertyId as P};
 use crate::reason::Reason;
@@ -98,6 +98,18 @@ fn a_live_client_authenticates_again() {
         ["AUTH 00 AuthenticationMethod=Str(\"M\")", "reidentified other", "subscribe [2] a q0 check replaces"]
     );
     assert_eq!(rig.session.client().map(|client| &*client.user), Some("other"));
+}
+
+#[test]
+fn a_client_that_authenticates_again_does_not_connect_again() {
+    let count = |lines: Lines| lines.iter().filter(|line| *line == "connected").count();
+    let mut rig = Rig::new(V5);
+    rig.shows_events = true;
+    assert_eq!(count(rig.connect(&connect(V5))), 1);
+    let mut rig = connected();
+    rig.shows_events = true;
+    auth(&mut rig, Reason::RE_AUTHENTICATE, "M");
+    assert_eq!(count(rig.grant(Grant::default())), 0);
 }
 
 /// [MQTT5-4.12.1-2]

@@ -419,7 +419,10 @@ fn written(packet: &Packet<'_>) -> String {
 fn line(effect: &Effect, shows_events: bool) -> Option<String> {
     let text = match effect {
         Effect::Event(event) if shows_events => format!("event {}", event.kind.name()),
-        Effect::Event(_) => return None,
+        // It follows each successful CONNACK, which the tests see anyway.
+        Effect::Connected if shows_events => "connected".to_owned(),
+        Effect::Event(_) | Effect::Connected => return None,
+        Effect::WantsSys => "wants $SYS".to_owned(),
         Effect::Authenticate(request) => format!("authenticate {}", request.client_id),
         Effect::Identify(identity) => format!("identify {}/{}", identity.client.tenant, identity.client.client_id),
         Effect::Register => "register".to_owned(),

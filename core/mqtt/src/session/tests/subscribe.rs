@@ -1,6 +1,6 @@
 //! SUBSCRIBE, UNSUBSCRIBE, retained messages, revoked permissions.
 
-use super::rig::{Acl, Rig, inbox_message, message, present, props, sub};
+use super::rig::{Acl, Lines, Rig, inbox_message, message, present, props, sub};
 use crate::packet::SubscribeFilter;
 use crate::property::PropertyId as P;
 use crate::session::Token;
@@ -412,6 +412,25 @@ fn a_resumed_session_keeps_what_it_may_not_have_for_now() {
     let joins = "subscribe [3] c of $share/g/c q1 group=g ordered=false check replaces";
     assert_eq!(lines[0], joins, "the inbox keeps all for the next connection");
     assert!(lines[1].starts_with("detach"), "{lines:?}");
+}
+
+#[test]
+fn a_subscription_to_sys_is_reported_when_it_is_granted_and_when_it_is_resumed() {
+    let count = |lines: Lines| lines.iter().filter(|line| *line == "wants $SYS").count();
+    let options = SubOptions {
+        qos: AtLeastOnce,
+        no_local: false,
+        retain_as_published: false,
+        subscription_id: None,
+        check_deliveries: false,
+    };
+    for (filter, expected) in [("$SYS/#", 1), ("$share/g/$SYS/#", 1), ("a", 0)] {
+        let mut rig = Rig::connected(V311, TenantSettings::default());
+        assert_eq!(count(rig.subscribe(1, &[(filter, 1)])), 0);
+        assert_eq!(count(rig.subscribed(0)), expected, "{filter}");
+        let attached = Attached { subscriptions: vec![(filter.into(), options)], ..present() };
+        assert_eq!(count(Rig::resumed(V311, TenantSettings::default(), attached).1), expected, "{filter}");
+    }
 }
 
 #[test]
