@@ -92,7 +92,7 @@ impl Endings {
         self.will_deadlines.push_back((now + ENDING_WAIT_MAX, slot));
     }
 
-    /// That message is taken over, or has failed. Returns true if this lets a waiting step be taken.
+    /// That message is accepted, or has failed. Returns true if this lets a waiting step be taken.
     pub(super) fn word_done(&mut self, clients: &Clients, services: &mut Port, slot: Slot) -> bool {
         let Some(words) = self.wills.get_mut(&slot) else { return false };
         words.open -= 1;

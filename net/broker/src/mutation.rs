@@ -57,9 +57,9 @@ mutations! {
     SkipUnledRanges,
     /// Forwarding: a QoS 2 publish goes to other nodes without its origin.
     ForwardWithoutOrigin,
-    /// Forwarding: what was on a link when it ended counts as taken over.
+    /// Forwarding: what was on a link when it ended counts as accepted.
     AcknowledgeLostForwards,
-    /// Forwarding: what was sent to a node that has died counts as taken over.
+    /// Forwarding: what was sent to a node that has died counts as accepted.
     AcknowledgeForDeadNodes,
     /// Forwarding: a node that returns is not told that messages were routed without it.
     HideGaps,

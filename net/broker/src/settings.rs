@@ -18,7 +18,7 @@ pub struct BrokerSettings {
     pub write_high_water_bytes: usize,
     /// A connection that stays over its high-water mark for this long is closed; zero = never.
     pub stall_deadline: Duration,
-    /// QoS 1 and 2 publishes not taken over by then fail with 0x83.
+    /// QoS 1 and 2 publishes not accepted by then fail with 0x83.
     pub publish_deadline: Duration,
     /// Memory budget of one shard in bytes.
     pub shard_budget_bytes: u64,

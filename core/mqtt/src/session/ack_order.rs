@@ -263,7 +263,7 @@ impl Inbound {
     /// QoS 2 identifiers received and not released, without those of [`Inbound::undecided_qos2`] and those whose
     /// refusal waits behind an earlier publish.
     pub(super) fn received_qos2(&self) -> Vec<u16> {
-        let taken_over = |id: &&u16| {
+        let is_accepted = |id: &&u16| {
             !self.pending.iter().any(|pending| {
                 pending.packet_id.get() == **id
                     && pending.qos2
@@ -271,7 +271,7 @@ impl Inbound {
                     && !pending.answer.is_some_and(Answer::is_success)
             })
         };
-        self.resumed.iter().chain(self.open.iter().filter(taken_over)).copied().collect()
+        self.resumed.iter().chain(self.open.iter().filter(is_accepted)).copied().collect()
     }
 
     /// Whether all earlier publishes are answered.
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_still_being_routed_at_the_end_is_told_apart_from_what_was_taken_over() {
+    fn what_is_still_being_routed_at_the_end_is_told_apart_from_what_was_accepted() {
         let mut inbound = Inbound::default();
         inbound.resume(alloc::vec![4]);
         inbound.begin(id(1), QoS::ExactlyOnce, false);

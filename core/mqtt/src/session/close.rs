@@ -286,7 +286,7 @@ impl Session {
         match &mut self.stage {
             Stage::Closed => {}
             Stage::Connecting(connecting) if connecting.step == ConnectPhase::Attaching => {
-                // An attach is in flight. `take_over` detaches cleanly when it completes.
+                // An attach is in flight. `complete_connect` detaches cleanly when it completes.
                 connecting.ending.get_or_insert(ending);
             }
             Stage::Fresh(_) | Stage::Connecting(_) => {

@@ -212,7 +212,7 @@ impl Session {
             self.send_window = self.send_window.min(InboxSeq::PACKET_IDS);
         }
         let Stage::Connecting(connecting) = core::mem::replace(&mut self.stage, Stage::Connected(None)) else { return };
-        self.take_over(cx, *attached, connecting, out);
+        self.complete_connect(cx, *attached, connecting, out);
     }
 }
 

@@ -19,7 +19,7 @@ use bifro_core::ports::{self, Attached, DetachState, InHand, InboxMessage, Left}
 impl Session {
     /// Completes the connect after the inbox, if any, is attached. Detaches immediately if the session has ended
     /// meanwhile.
-    pub(super) fn take_over(
+    pub(super) fn complete_connect(
         &mut self,
         cx: &Cx<'_>,
         attached: Attached,

@@ -60,7 +60,7 @@ impl Session {
         });
         let Some((_, worker, options)) = found else { return false };
         let topics = worker.topics.map(Box::<str>::from);
-        // QoS 2 would bind a message to this client, and another worker must be able to take over.
+        // QoS 2 would bind a message to this client, and another worker must be able to get it.
         let (qos, subscription_ids) = (QoS::AtLeastOnce, options.subscription_id.as_slice());
         for (ticket, message) in (first.0..).map(InboxSeq).zip(messages) {
             // A job may be older than the filters of its queue. The client would acknowledge it, and drop it.

@@ -1,4 +1,4 @@
-//! Publishes that are not taken over in time.
+//! Publishes that are not accepted in time.
 //!
 //! A fan-out that makes progress is not late, however long it takes. Else its publisher would repeat it, and add to
 //! the load that has delayed it. For the same reason, a publish is not late while the others succeed almost as slowly.

@@ -63,7 +63,7 @@ impl Departures {
         self.detach_or_wait(departure, driver);
     }
 
-    /// A publish of a session that has ended was taken over, or has failed.
+    /// A publish of a session that has ended was accepted, or has failed.
     pub(super) fn decide(&mut self, conn: Slot, token: PublishToken, is_taken: bool, driver: &mut impl Driver) {
         let Some(mut departure) = self.waiting.remove(&conn) else { return self.early.push((conn, token, is_taken)) };
         departure.decide(token, is_taken);

@@ -1,4 +1,4 @@
-//! An *exchange* is a QoS 2 publish of a client with a durable inbox. It is taken over exactly once, even if processes
+//! An *exchange* is a QoS 2 publish of a client with a durable inbox. It is accepted exactly once, even if processes
 //! die in the middle.
 //!
 //! ```text

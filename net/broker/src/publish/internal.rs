@@ -143,7 +143,7 @@ impl Router {
         }
     }
 
-    /// Counts and reports an internal publish that has failed, unless the next leader takes it over.
+    /// Counts and reports an internal publish that has failed, unless the next leader sends it.
     pub(super) fn report_dropped(&self, id: ReqId, why: &str, driver: &mut impl Driver) {
         let Some(internal) = self.internals.get(&id).filter(|internal| internal.state(driver) != InternalState::Gone)
         else {

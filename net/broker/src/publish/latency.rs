@@ -20,7 +20,7 @@ pub(super) struct Latency {
 }
 
 impl Latency {
-    /// All receivers have taken a publish over that began at `since`.
+    /// All receivers have accepted a publish that began at `since`.
     #[inline]
     pub(super) fn note_success(&mut self, now: Instant, since: Instant, deadline: Duration) {
         if self.period_ends_at <= now {
@@ -34,7 +34,7 @@ impl Latency {
         (self.peaks_us[0], self.succeeded_at) = (self.peaks_us[0].max(self.usual_us), now);
     }
 
-    /// One of several receivers has taken a publish over. A sudden overload shows here first, because it may be long
+    /// One of several receivers has accepted a publish. A sudden overload shows here first, because it may be long
     /// until a whole publish succeeds. A quick answer says nothing: the publish takes as long as its slowest receiver.
     #[inline]
     pub(super) fn note_answer(&mut self, now: Instant, since: Instant, deadline: Duration) {

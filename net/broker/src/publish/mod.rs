@@ -18,7 +18,7 @@
 //! | [`exactly_once`], [`numbered`], [`delivered`], [`inquiry`], [`departure`] | QoS 2 across crashes |
 //!
 //! # Invariants
-//! - A publisher is answered once. It gets a success only when every receiver has taken the message over.
+//! - A publisher is answered once. It gets a success only when every receiver has accepted the message.
 //! - Messages of one publisher leave for each destination in the order in which they were published.
 
 mod barrier;

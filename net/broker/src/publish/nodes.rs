@@ -1,5 +1,5 @@
 //! Subscribers on other nodes. A message goes to each such node once. That node routes it among its own subscribers,
-//! and replies when all have taken it over.
+//! and replies when all have accepted it.
 //!
 //! # Invariants
 //! - At a full queue a message goes to an outbox if it can wait, and is refused or dropped otherwise.

@@ -1,10 +1,10 @@
 //! Publishers go at the pace of their receivers; see [`bifro_core::pace`].
 //!
-//! A message is taken over as if no receiver were slow. Only the answer to the publisher is held back. No deadline runs
+//! A message is accepted as if no receiver were slow. Only the answer to the publisher is held back. No deadline runs
 //! meanwhile, and nothing is undecided.
 //!
 //! ```text
-//! receiver's shard, node or range:  behind ─► taken over ······ has room, left or stalled ─► caught up
+//! receiver's shard, node or range:  behind ─► accepted ······ has room, left or stalled ─► caught up
 //! publisher's shard:                             └─ all have ─► held ······················► PUBACK or PUBREC
 //! ```
 //! A client with too many unanswered publishes is not read, so it cannot acknowledge anything. If it has messages to
@@ -18,7 +18,7 @@ use bifro_core::ids::{ReqId, Slot};
 use hashbrown::HashMap;
 use std::collections::BTreeSet;
 
-/// Publishes that are taken over and wait for slow receivers.
+/// Publishes that are accepted and wait for slow receivers.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     publishes: HashMap<ReqId, Pending>,
@@ -77,7 +77,7 @@ impl Router {
         }
     }
 
-    /// All receivers have taken a publish over, and some are slow.
+    /// All receivers have accepted a publish, and some are slow.
     pub(super) fn hold(&mut self, id: ReqId, pending: Pending, driver: &mut impl Driver) {
         let is_paced = |id| self.is_handed_back(id) || self.internals.get(&id).is_some_and(InternalPublish::is_delayed);
         match pending.waiter {

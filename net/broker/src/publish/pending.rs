@@ -15,7 +15,7 @@ use bifro_mqtt::session::{PublishToken, Published};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Who waits for a message to be taken over.
+/// Who waits for a message to be accepted.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Waiter {
     Session(Slot, PublishToken),

@@ -1,4 +1,4 @@
-//! MQTT 3 clients whose publishes are not taken over: they are closed, one after the other, and never left waiting.
+//! MQTT 3 clients whose publishes are not accepted: they are closed, one after the other, and never left waiting.
 
 use super::*;
 use bifro_core::event::EventKind;
@@ -54,7 +54,7 @@ fn the_event_of_a_closed_client_says_why_it_was_closed() {
 }
 
 #[test]
-fn many_clients_are_closed_at_a_rate_and_those_whose_publish_is_taken_over_meanwhile_stay() {
+fn many_clients_are_closed_at_a_rate_and_those_whose_publish_is_accepted_meanwhile_stay() {
     let (mut node, publishers) = publishers(60);
     node.deaf = Some(1);
     for &who in &publishers {

@@ -11,7 +11,7 @@ fn two() -> Node {
 }
 
 #[test]
-fn a_publish_that_another_shard_does_not_take_over_in_time_fails_with_0x83_and_is_forgotten() {
+fn a_publish_that_another_shard_does_not_accept_in_time_fails_with_0x83_and_is_forgotten() {
     let mut node = two();
     let (publisher, subscriber) = (node.client(0, "p"), node.client(1, "s"));
     node.subscribed(subscriber, "t", QoS::AtLeastOnce);

@@ -162,7 +162,7 @@ impl Pipeline {
         match &mut self.tls {
             Some(tls) => {
                 tls.encrypt(pieces, net)?;
-                tls.take_over_records();
+                tls.free_rustls();
             }
             None => {
                 net.reserve(header.len() + wire.len());

@@ -32,7 +32,7 @@ fn qos0_is_routed_and_not_answered() {
 
 /// [MQTT-4.3.2-2] [MQTT5-4.3.2-4]
 #[test]
-fn qos1_is_acknowledged_when_it_has_been_taken_over() {
+fn qos1_is_acknowledged_when_it_has_been_accepted() {
     let mut rig = v311();
     assert_eq!(rig.publish(AtLeastOnce, 7, "a", "x"), ["route a x q1 token=0"]);
     assert_eq!(rig.published(0, DONE), ["PUBACK 7 00"]);

@@ -330,7 +330,7 @@ impl TlsSession {
 
     /// Frees rustls's connection if the session is of TLS 1.3. Call it right after [`Self::encrypt`] has sent
     /// something, so that rustls owes the peer no KeyUpdate. The client's certificate is not available afterwards.
-    pub(super) fn take_over_records(&mut self) {
+    pub(super) fn free_rustls(&mut self) {
         let is_ready = |connection: &UnbufferedServerConnection| {
             connection.protocol_version() == Some(ProtocolVersion::TLSv1_3) && !connection.wants_write()
         };
@@ -384,7 +384,7 @@ impl TlsSession {
         self.peer_closed
     }
 
-    /// What the handshake has shown of the client. Call it once, before [`Self::take_over_records`].
+    /// What the handshake has shown of the client. Call it once, before [`Self::free_rustls`].
     pub(super) fn introduce(&mut self) -> Introduction {
         let Some(opening) = self.opening.take() else { return Introduction::default() };
         let Opening { listener, offer, server_name } = *opening;
