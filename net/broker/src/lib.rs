@@ -19,66 +19,42 @@
 //! - A turn is bounded in bytes received and messages delivered. It exceeds the bounds by at most one publish.
 
 mod admin;
-mod admission;
-mod arrivals;
-mod blobs;
+mod announce;
+mod broker;
 mod clients;
-mod clocks;
-mod command;
-mod completion;
-mod delayed;
-mod drain;
-mod effects;
-mod ending;
+mod cluster;
+mod connect;
+mod disconnect;
 mod frames;
-mod gaps;
-mod greeting;
-mod input;
-mod lifecycle;
+mod hub;
 mod mutation;
-mod opening;
-mod order;
-mod peer;
+mod process;
 mod publish;
-mod publishing;
-mod queues;
-mod receiving;
 #[cfg(test)]
 #[path = "../../../tests/fixtures/recorded.rs"]
 mod recorded;
-mod remotes;
-mod revocation;
-mod rights;
-mod senders;
-mod settings;
+mod session;
 mod shard;
-mod shutdown;
-mod stale;
-mod subscriptions;
-mod tenants;
-mod uplinks;
-mod wills;
-mod workers;
 
 pub use admin::{
     AdminCommand, Bans, ClientAction, ClientReport, Decisions, Disconnection, ExpectedReply, IdPlace, Receivers,
     SubscriptionChange, TopicService,
 };
+pub use announce::presence::QueueHooks;
+pub use broker::commands::{Command, RangeReply, Reload};
 pub use clients::budget::StoredMemory;
 pub use clients::conn::{RingOp, Traffic};
 pub use clients::observers::{ConnectionTerms, Observed, Observer, Observers};
-pub use command::{Command, RangeReply, Reload};
+pub use hub::peers::ShardMessage;
 #[doc(hidden)]
 pub use mutation::Mutation;
-pub use opening::Gate;
-pub use peer::ShardMessage;
+pub use process::settings::{BrokerSettings, ListenerSettings};
+pub use process::tenants::{TenantPolicy, TenantRegistry};
 pub use publish::{LargeWindow, PeerMessage};
-pub use queues::QueueHooks;
-pub use revocation::RevokedUsers;
-pub use settings::{BrokerSettings, ListenerSettings};
+pub use session::revocation::RevokedUsers;
+pub use shard::opening::Gate;
+pub use shard::uplinks::Uplinks;
 pub use shard::{HEARTBEAT, Shard, ShardParts};
-pub use tenants::{TenantPolicy, TenantRegistry};
-pub use uplinks::Uplinks;
 
 use bifro_core::event::Event;
 use bifro_core::ids::{NodeId, ShardId, Slot};
@@ -89,10 +65,10 @@ use bifro_core::plugin::{Authenticator, Authorizer};
 use bifro_core::ports::Completion;
 use bifro_core::time::{Instant, earlier};
 use bifro_services::RangeServices;
+use broker::completions::Port;
 use clients::Clients;
-use completion::Port;
+use hub::remotes::Remotes;
 use publish::Router;
-use remotes::Remotes;
 use std::sync::Arc;
 
 /// Where typed events go.
@@ -142,30 +118,30 @@ pub struct Broker {
     services: Port,
     authenticator: Box<dyn Authenticator>,
     wants_sys: Box<dyn Fn(&str)>,
-    arrivals: arrivals::Arrivals,
+    arrivals: connect::arrivals::Arrivals,
     /// Messages for other shards, handed to the mesh once per turn.
     to_peers: Vec<(ShardId, ShardMessage)>,
     /// The nodes of the cluster, and which tenants each one serves.
     nodes: Arc<Nodes>,
-    clocks: clocks::Clocks,
-    gaps: gaps::Gaps,
-    stale: stale::Stale,
-    wills: wills::KeptWills,
-    held: rights::Held,
-    endings: ending::Endings,
+    clocks: cluster::clocks::Clocks,
+    gaps: cluster::gaps::Gaps,
+    stale: cluster::stale::Stale,
+    wills: disconnect::wills::KeptWills,
+    held: announce::rights::Held,
+    endings: disconnect::ending::Endings,
     /// Messages that fell due before all shards had recovered; `None` afterwards.
     early: Option<Vec<Completion>>,
     /// Set while the process is stopping.
-    shutdown: Option<shutdown::Shutdown>,
+    shutdown: Option<disconnect::shutdown::Shutdown>,
     /// Other shards that are stopping and have no connections left.
     peers_emptied: u16,
     /// Set while clients are being sent to other nodes.
-    drain: Option<drain::Drain>,
-    revocation: revocation::Revocation,
+    drain: Option<disconnect::drain::Drain>,
+    revocation: session::revocation::Revocation,
     admin: admin::Admin,
-    queues: queues::Queues,
-    senders: senders::SenderBuffers,
-    workers: workers::Workers,
+    queues: announce::presence::Queues,
+    senders: hub::senders::SenderBuffers,
+    workers: session::workers::Workers,
     // Buffers that are reused: timers that are due, and bytes that TLS or WebSocket have unwrapped.
     due: Vec<Slot>,
     app: Vec<u8>,
@@ -187,7 +163,7 @@ impl Broker {
         } = parts;
         metrics.memory_budget_bytes.set(settings.shard_budget_bytes);
         services.set_memory_budget(settings.shard_budget_bytes);
-        let tenants = tenants::TenantTable::new(tenants);
+        let tenants = process::tenants::TenantTable::new(tenants);
         tenants.all().for_each(|tenant| services.set_tenant(tenant.clone()));
         let clients = Clients::new(shard, settings.clone(), metrics.clone(), events, tenants, authorizer, now);
         let mut broker = Self {
@@ -197,28 +173,28 @@ impl Broker {
             clients,
             remotes: Remotes::default(),
             services: Port::new(services),
-            arrivals: arrivals::Arrivals::new(settings.shards),
+            arrivals: connect::arrivals::Arrivals::new(settings.shards),
             settings,
             metrics,
             authenticator,
             wants_sys,
             to_peers: Vec::new(),
             nodes: Arc::new(Nodes::alone(NodeId(0))),
-            clocks: clocks::Clocks::default(),
-            gaps: gaps::Gaps::default(),
-            stale: stale::Stale::default(),
-            wills: wills::KeptWills::default(),
-            held: rights::Held::new(),
-            endings: ending::Endings::default(),
+            clocks: cluster::clocks::Clocks::default(),
+            gaps: cluster::gaps::Gaps::default(),
+            stale: cluster::stale::Stale::default(),
+            wills: disconnect::wills::KeptWills::default(),
+            held: announce::rights::Held::new(),
+            endings: disconnect::ending::Endings::default(),
             early: Some(Vec::new()),
             shutdown: None,
             peers_emptied: 0,
             drain: None,
-            revocation: revocation::Revocation::default(),
+            revocation: session::revocation::Revocation::default(),
             admin: admin::Admin::default(),
-            queues: queues::Queues::default(),
-            senders: senders::SenderBuffers::default(),
-            workers: workers::Workers::default(),
+            queues: announce::presence::Queues::default(),
+            senders: hub::senders::SenderBuffers::default(),
+            workers: session::workers::Workers::default(),
             due: Vec::new(),
             app: Vec::new(),
         };
@@ -363,7 +339,7 @@ impl Broker {
             || !self.clients.starved.is_empty()
             || !self.held.is_empty()
             || self.stale.is_polling();
-        let poll = is_polling.then_some(self.now + shutdown::STEP);
+        let poll = is_polling.then_some(self.now + disconnect::shutdown::STEP);
         let clients = earlier(self.clients.wheel.next(), self.clients.slow.next_timeout());
         let clients = earlier(clients, earlier(self.endings.next_timeout(), self.arrivals.next_timeout()));
         earlier(earlier(clients, poll), earlier(self.router.next_timeout(), self.services().next_timeout()))

@@ -2,8 +2,8 @@
 
 use super::{Admin, ExpectedReply};
 use crate::Broker;
+use crate::broker::completions::{Awaited, Requests};
 use crate::clients::Clients;
-use crate::completion::{Awaited, Requests};
 use crate::publish::Event;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;

@@ -22,8 +22,8 @@ pub(super) mod replies;
 mod shaping;
 mod throttle;
 
-use super::tenants::TenantTable;
 use super::{BrokerSettings, EventSink};
+use crate::process::tenants::TenantTable;
 use activity::Deadline;
 use bifro_core::client::Client;
 use bifro_core::event::Event;

@@ -67,7 +67,7 @@ pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Ta
 pub(super) use redelivery::HandedBack;
 
 use super::BrokerSettings;
-use super::gaps::Routed;
+use crate::cluster::gaps::Routed;
 use bifro_core::delivered::Delivered;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;

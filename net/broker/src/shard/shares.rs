@@ -9,7 +9,7 @@
 use super::{Shard, TURN_WORK};
 use crate::Broker;
 use crate::clients::conn::PauseReasons;
-use crate::uplinks::Uplinks;
+use crate::shard::uplinks::Uplinks;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::lanes::Lanes;
 use bifro_transport::mesh::{ShardBits, bit_of};

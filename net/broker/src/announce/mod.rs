@@ -1,0 +1,5 @@
+//! Messages that the broker publishes for a client.
+
+pub(crate) mod delayed;
+pub(crate) mod presence;
+pub(crate) mod rights;
