@@ -1,6 +1,5 @@
 //! An operator lists clients, disconnects them, and changes their subscriptions.
 
-use super::Admin;
 use crate::clients::Clients;
 use crate::clients::conn::Traffic;
 use bifro_core::admin::{Reply, Scan, Slice, Subscription};
@@ -11,6 +10,8 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::SubscribeFilter;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Expulsion, Status};
+use hashbrown::HashMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// A connected client.
@@ -63,37 +64,39 @@ pub enum SubscriptionChange {
     Remove(Box<str>),
 }
 
-impl Clients {
-    pub(super) fn scan(&mut self, scan: &Scan, action: &ClientAction) -> Slice<ClientReport> {
-        let conns = &self.conns;
-        let wants_connecting = !matches!(action, ClientAction::Report) && scan.selection.has_connecting();
-        let slice = scan.run(conns.bound(), |at, work| {
-            let conn = conns.get(conns.at(at)?)?;
-            let session = &conn.session;
-            let client =
-                session.client().filter(|_| session.is_connected() || wants_connecting && !session.is_closed())?;
-            let subscriptions = scan.select(client, session.subscriptions(), work)?;
-            let (client, status, unsent_bytes) = (client.clone(), session.status(), conn.outgoing_bytes());
-            Some(ClientReport { slot: conn.slot, client, status, traffic: conn.traffic, unsent_bytes, subscriptions })
-        });
-        for &ClientReport { slot, .. } in &slice.items {
-            match action {
-                ClientAction::Report => break,
-                ClientAction::Disconnect(how) => {
-                    let Disconnection { reason, ref detail, ref server_reference, publishes_will } = **how;
-                    let (kind, server_reference) = (EventKind::ByServer, server_reference.as_deref());
-                    let expulsion = Expulsion { reason, kind, detail, server_reference, publishes_will };
-                    self.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out))
-                }
-                ClientAction::Recheck => self.with_session(slot, |session, cx, out| session.handle_reloaded(cx, out)),
-            };
-        }
-        slice
+/// Reports one slice of the clients, and does something to each.
+pub(crate) fn scan(clients: &mut Clients, scan: &Scan, action: &ClientAction) -> Slice<ClientReport> {
+    let conns = &clients.conns;
+    let wants_connecting = !matches!(action, ClientAction::Report) && scan.selection.has_connecting();
+    let slice = scan.run(conns.bound(), |at, work| {
+        let conn = conns.get(conns.at(at)?)?;
+        let session = &conn.session;
+        let client = session.client().filter(|_| session.is_connected() || wants_connecting && !session.is_closed())?;
+        let subscriptions = scan.select(client, session.subscriptions(), work)?;
+        let (client, status, unsent_bytes) = (client.clone(), session.status(), conn.outgoing_bytes());
+        Some(ClientReport { slot: conn.slot, client, status, traffic: conn.traffic, unsent_bytes, subscriptions })
+    });
+    for &ClientReport { slot, .. } in &slice.items {
+        match action {
+            ClientAction::Report => break,
+            ClientAction::Disconnect(how) => {
+                let Disconnection { reason, ref detail, ref server_reference, publishes_will } = **how;
+                let (kind, server_reference) = (EventKind::ByServer, server_reference.as_deref());
+                let expulsion = Expulsion { reason, kind, detail, server_reference, publishes_will };
+                clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out))
+            }
+            ClientAction::Recheck => clients.with_session(slot, |session, cx, out| session.handle_reloaded(cx, out)),
+        };
     }
+    slice
 }
 
-impl Admin {
-    pub(super) fn change_subscription(
+/// The operators that wait for changes of subscriptions. A session answers them in order.
+#[derive(Default)]
+pub(crate) struct SubscriptionChanges(HashMap<Slot, VecDeque<Reply<Reason>>>);
+
+impl SubscriptionChanges {
+    pub(crate) fn begin(
         &mut self,
         clients: &mut Clients,
         slot: Slot,
@@ -103,7 +106,7 @@ impl Admin {
         if !clients.conns.get(slot).is_some_and(|conn| conn.session.is_connected()) {
             return;
         }
-        self.changes.entry(slot).or_default().push_back(reply);
+        self.0.entry(slot).or_default().push_back(reply);
         clients.with_session(slot, |session, cx, out| match change {
             SubscriptionChange::Add(filter, qos) => {
                 let filter = SubscribeFilter {
@@ -119,16 +122,16 @@ impl Admin {
         });
     }
 
-    pub(crate) fn subscription_changed(&mut self, slot: Slot, code: Reason) {
-        if let Some(reply) = self.changes.get_mut(&slot).and_then(|changes| changes.pop_front()) {
+    pub(crate) fn answer(&mut self, slot: Slot, code: Reason) {
+        if let Some(reply) = self.0.get_mut(&slot).and_then(|changes| changes.pop_front()) {
             reply.send(code);
         }
     }
 
     /// Drops the replies that wait for a session which has ended.
-    pub(crate) fn abandon_changes(&mut self, slot: Slot) {
-        if !self.changes.is_empty() {
-            self.changes.remove(&slot);
+    pub(crate) fn abandon(&mut self, slot: Slot) {
+        if !self.0.is_empty() {
+            self.0.remove(&slot);
         }
     }
 }

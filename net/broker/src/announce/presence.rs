@@ -4,105 +4,99 @@
 //! released before the end of its connection is stored. The events of one client are thus in order, on whichever nodes
 //! it connects. If a connection is lost with its node, the range of its client publishes the end.
 
-use crate::Broker;
 use crate::clients::Clients;
-use crate::publish::{Event, Principal};
-use bifro_core::client::{Client, ClientInfo};
-use bifro_core::ids::{PublisherKey, ShardId, Slot, TenantIdx};
+use crate::hub::last_words::LastWords;
+use crate::hub::port::Port;
+use crate::hub::{Hub, Source};
+use crate::process::hooks::QueueHooks;
+use crate::publish::Principal;
+use bifro_core::client::Client;
+use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::ports::{ConnectionId, Policy, StoredPublish};
 use bifro_core::timing::PRESENCE_WAIT_MAX;
 use bifro_mqtt::session::Closed;
 use std::sync::Arc;
 
-/// Words the presence events that queues want. It runs on the shards, so it must neither block nor lock.
-pub trait QueueHooks: Send + Sync + std::fmt::Debug {
-    /// Whether a queue of the tenant takes presence events.
-    fn wants_presence(&self, tenant: &str) -> bool;
-
-    /// The topic and the payload that say that a connection has begun, or how it has ended.
-    fn presence(&self, client: &ClientInfo, conn: (ShardId, Slot), end: Option<Closed>) -> (String, Vec<u8>);
-
-    /// The same for a connection that was lost with its node.
-    fn loss(&self, client: &ClientInfo, connection: ConnectionId) -> (String, Vec<u8>);
-}
-
-/// What a shard keeps for queues.
+/// Publishes the presence events of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Queues {
+pub(crate) struct Presence {
     /// `None` while there is no queue.
-    pub(crate) hooks: Option<Arc<dyn QueueHooks>>,
+    hooks: Option<Arc<dyn QueueHooks>>,
     /// The node has said whether there are queues.
     is_known: bool,
     /// Connections that were lost before that.
     lost: Vec<(Client, ConnectionId, StoredPublish)>,
 }
 
-impl Queues {
-    pub(crate) fn wants_presence(&self, tenant: &str) -> bool {
-        self.hooks.as_ref().is_some_and(|hooks| hooks.wants_presence(tenant))
+impl Presence {
+    pub(crate) fn is_wanted(&self, tenant: &str) -> bool {
+        self.hooks_for(tenant).is_some()
     }
 
-    fn presence_hooks(&self, clients: &Clients, slot: Slot) -> Option<Arc<dyn QueueHooks>> {
-        let hooks = self.hooks.as_ref()?;
-        let client = clients.conns.get(slot).filter(|conn| conn.admitted)?.session.client()?;
-        hooks.wants_presence(&client.tenant).then(|| hooks.clone())
+    fn hooks_for(&self, tenant: &str) -> Option<&dyn QueueHooks> {
+        self.hooks.as_deref().filter(|hooks| hooks.wants_presence(tenant))
     }
-}
 
-impl Broker {
-    pub(crate) fn set_queue_hooks(&mut self, hooks: Option<Arc<dyn QueueHooks>>) {
-        (self.queues.hooks, self.queues.is_known) = (hooks, true);
-        self.share_policy();
-        for (client, connection, stored) in std::mem::take(&mut self.queues.lost) {
-            self.publish_loss(client, connection, stored);
+    /// `None` if the connection has no presence events.
+    fn hooks_of(&self, clients: &Clients, slot: Slot) -> Option<&dyn QueueHooks> {
+        self.hooks_for(&clients.conns.get(slot).filter(|conn| conn.admitted)?.session.client()?.tenant)
+    }
+
+    pub(crate) fn set_hooks(&mut self, hub: &mut Hub, hooks: Option<Arc<dyn QueueHooks>>) {
+        hub.senders.has_queues = hooks.is_some();
+        (self.hooks, self.is_known) = (hooks, true);
+        self.share_policy(&hub.clients, &mut hub.services);
+        for (client, connection, stored) in std::mem::take(&mut self.lost) {
+            self.publish_loss(hub, client, connection, stored);
         }
     }
 
     /// Tells the services what they must know of access rules and queues.
-    pub(crate) fn share_policy(&mut self) {
-        let hooks = self.queues.hooks.clone();
-        self.services.ask().set_policy(Policy {
-            nonce: self.settings.nonce,
-            authorizer: self.clients.authorizer.clone(),
+    pub(crate) fn share_policy(&self, clients: &Clients, services: &mut Port) {
+        let hooks = self.hooks.clone();
+        services.ask().set_policy(Policy {
+            nonce: clients.settings.nonce,
+            authorizer: clients.authorizer.clone(),
             wants_presence: Box::new(move |tenant| hooks.as_ref().is_some_and(|hooks| hooks.wants_presence(tenant))),
         });
     }
 
     /// Keeps the client id of a closing connection until its end is published.
-    pub(crate) fn await_presence(&mut self, slot: Slot) {
-        if self.queues.presence_hooks(&self.clients, slot).is_some() {
-            self.endings.await_word(slot, self.now, PRESENCE_WAIT_MAX);
+    pub(crate) fn await_end(&self, clients: &Clients, last_words: &mut LastWords, slot: Slot) {
+        if self.hooks_of(clients, slot).is_some() {
+            last_words.await_word(slot, clients.now, PRESENCE_WAIT_MAX);
         }
     }
 
-    pub(crate) fn publish_presence(&mut self, slot: Slot, end: Option<Closed>) {
-        let Some(hooks) = self.queues.presence_hooks(&self.clients, slot) else { return };
-        let Some((client, tenant)) = self.clients.identity(slot) else { return };
+    /// Publishes that a connection has begun, or how it has ended.
+    pub(crate) fn publish(&self, hub: &mut Hub, slot: Slot, end: Option<Closed>) {
+        let Some(hooks) = self.hooks_of(&hub.clients, slot) else { return };
+        let (client, tenant) = hub.clients.identified(slot);
         let principal = if end.is_some() { Principal::Connection(slot) } else { Principal::Nobody };
-        self.announce_presence(tenant, &client, &hooks.presence(&client, (self.shard, slot), end), principal);
+        let event = hooks.presence(&client, (hub.clients.shard, slot), end);
+        announce(hub, tenant, &client, &event, principal);
     }
 
     /// Publishes the end of a connection that has never detached from a range of this shard.
-    pub(crate) fn publish_loss(&mut self, client: Client, connection: ConnectionId, stored: StoredPublish) {
-        let event = self.queues.hooks.as_ref().map(|hooks| hooks.loss(&client, connection));
-        match event.filter(|_| self.queues.wants_presence(&client.tenant)).zip(self.intern_tenant(&client.tenant)) {
-            Some((event, tenant)) => self.announce_presence(tenant.idx, &client, &event, Principal::Range(stored)),
-            None if self.queues.is_known => self.services.skip_internal(self.now, stored),
-            None => self.queues.lost.push((client, connection, stored)),
+    pub(crate) fn publish_loss(
+        &mut self,
+        hub: &mut Hub,
+        client: Client,
+        connection: ConnectionId,
+        stored: StoredPublish,
+    ) {
+        let tenant = hub.intern_tenant(&client.tenant);
+        match self.hooks_for(&client.tenant).map(|hooks| hooks.loss(&client, connection)).zip(tenant) {
+            Some((event, tenant)) => announce(hub, tenant.idx, &client, &event, Principal::Range(stored)),
+            None if self.is_known => hub.services.skip_internal(hub.clients.now, stored),
+            None => self.lost.push((client, connection, stored)),
         }
     }
+}
 
-    fn announce_presence(
-        &mut self,
-        tenant: TenantIdx,
-        client: &Client,
-        (topic, payload): &(String, Vec<u8>),
-        principal: Principal,
-    ) {
-        let view = MessageView::new(topic, payload, QoS::AtLeastOnce, PublisherKey::PRESENCE);
-        self.with_sender((tenant, client), &view, |this, view| {
-            this.route(Event::Announce { tenant, view, client, principal })
-        });
-    }
+fn announce(hub: &mut Hub, tenant: TenantIdx, client: &Client, event: &(String, Vec<u8>), principal: Principal) {
+    let (topic, payload) = event;
+    let view = MessageView::new(topic, payload, QoS::AtLeastOnce, PublisherKey::PRESENCE);
+    hub.publish(Source::Broker(principal), tenant, client, &view);
 }

@@ -1,8 +1,15 @@
 //! Commands from the rest of the process to a shard.
 
-use crate::broker::completions::Awaited;
-use crate::session::revocation::RevokedUsers;
-use crate::{AdminCommand, Broker};
+use super::Broker;
+use crate::admin::{AdminCommand, connections, messages};
+use crate::clients::conn::RingOp;
+use crate::disconnect::drain::Drain;
+use crate::disconnect::shutdown::Shutdown;
+use crate::hub::Hub;
+use crate::hub::port::Awaited;
+use crate::process::hooks::RevokedUsers;
+use crate::publish::Event;
+use crate::session::decisions;
 use bifro_core::admin::Reply;
 use bifro_core::ids::ReqId;
 use bifro_core::nodes::Nodes;
@@ -61,32 +68,104 @@ pub enum Command {
 impl Broker {
     /// Carries out a command.
     pub fn handle_command(&mut self, command: Command) {
+        let Hub { clients, services, .. } = &mut self.hub;
         match command {
             Command::Auth { req, outcome } => {
-                if let Some(&Awaited::Auth(slot)) = self.services.requests.get(&req) {
-                    self.clients.end_queue_wait(slot);
+                if let Some(&Awaited::Auth(slot)) = services.requests.get(&req) {
+                    clients.end_queue_wait(slot);
                 }
-                self.handle_auth(req, outcome);
-                self.run_effects();
+                self.admission.handle_auth(clients, services, &mut self.revocation, req, outcome);
             }
             Command::Reload(reload) => {
-                self.clients.authorizer = reload.authorizer.clone();
-                self.share_policy();
+                clients.authorizer = reload.authorizer.clone();
+                self.presence.share_policy(clients, services);
                 self.workers.review_all();
                 for tenant in &reload.tenants {
-                    self.services.ask().set_tenant(tenant.clone());
-                    self.clients.tenants.set(tenant.clone());
+                    services.ask().set_tenant(tenant.clone());
+                    clients.tenants.set(tenant.clone());
                 }
-                self.revocation.begin(&self.services, &reload.revoked);
+                self.revocation.begin(services, &reload.revoked);
             }
-            Command::ReviewCertificates => self.revocation.begin(&self.services, &Arc::default()),
-            Command::Nodes(nodes) => self.set_nodes(&nodes),
-            Command::Ranges { command, reply } => {
-                reply.send(self.services.ask().operate(self.now, command));
-                self.run_effects();
+            Command::ReviewCertificates => self.revocation.begin(services, &Arc::default()),
+            Command::Nodes(nodes) => {
+                self.drain = Drain::plan(self.drain.take(), clients, &nodes);
+                self.cluster.set_nodes(&mut self.hub, &nodes);
             }
+            Command::Ranges { command, reply } => reply.send(services.ask().operate(clients.now, command)),
             Command::Admin(command) => self.administer(*command),
-            Command::Drain { within } => self.begin_shutdown(within),
+            Command::Drain { within } => {
+                let now = clients.now;
+                clients.ring_ops.push_back(RingOp::StopListening);
+                self.shutdown.get_or_insert_with(|| Shutdown::new(now, within));
+                self.hub.route(Event::ShuttingDown);
+                self.hub.services.ask().hand_over(now, within);
+            }
+        }
+        self.run_effects();
+    }
+
+    fn administer(&mut self, command: AdminCommand) {
+        let Hub { clients, services, .. } = &mut self.hub;
+        match command {
+            AdminCommand::Clients(scan, action, reply) => reply.send(connections::scan(clients, &scan, &action)),
+            AdminCommand::Subscription(slot, change, reply) => self.changes.begin(clients, slot, &change, reply),
+            AdminCommand::Publish(client, message, reply) => messages::publish(&mut self.hub, &client, &message, reply),
+            AdminCommand::Farewell(client, message, reply) => {
+                messages::publish_farewell(&mut self.hub, &client, &message, reply)
+            }
+            AdminCommand::ExpectReply(expected, ready, answer) => {
+                messages::expect_reply(&mut self.hub, &expected, ready, answer)
+            }
+            AdminCommand::ForgetReply(expected) => messages::forget_reply(clients, services, &expected),
+            AdminCommand::Retain(client, message, reply) => messages::retain(&mut self.hub, &client, &message, reply),
+            AdminCommand::Receivers(tenant, topic, reply) => {
+                messages::find_receivers(clients, services, &tenant, &topic, reply)
+            }
+            AdminCommand::Tenant(name, reply) => {
+                if let Some(tenant) = clients.tenants.refresh(&name) {
+                    services.ask().set_tenant(tenant);
+                    reply.send(());
+                }
+            }
+            AdminCommand::ResetTraffic(name, reply) => {
+                if let Some(tenant) = clients.tenants.find(&name) {
+                    clients.outboxes.traffic.reset(tenant);
+                }
+                reply.send(());
+            }
+            AdminCommand::Revoke(users, reply) => {
+                self.revocation.revoke_asked(services, &users);
+                reply.send(());
+            }
+            AdminCommand::Bans(bans) => self.admission.bans = bans,
+            AdminCommand::Authorize(service, reply) => {
+                self.questions.service = Some(service);
+                reply.send(());
+            }
+            AdminCommand::Decisions(answer) => {
+                let slot = answer.slot;
+                if let Some(client) = decisions::take(clients, answer) {
+                    self.admission.identify(&mut self.hub, &self.questions, slot, &client);
+                }
+            }
+            AdminCommand::Calendar(reply) => reply.send(services.calendar()),
+            AdminCommand::Observe(observers, reply) => {
+                clients.observers = observers;
+                reply.send(());
+            }
+            AdminCommand::Queues(hooks, reply) => {
+                self.presence.set_hooks(&mut self.hub, hooks);
+                reply.send(());
+            }
+            AdminCommand::JobCatalog(catalog, reply) => {
+                self.workers.set_catalog(services, catalog);
+                reply.send(());
+            }
+            AdminCommand::Store(command) => {
+                // An operator may just have finished the upgrade.
+                self.hub.update_delays();
+                self.hub.services.ask().administer(self.hub.clients.now, command);
+            }
         }
     }
 }

@@ -1,90 +1,165 @@
-//! What happens to a connection besides its input: it opens, sends and times out.
+//! What happens to a socket: it opens, receives, sends, times out and ends.
 
-use crate::{Broker, publish};
-use bifro_core::event::{Event, EventKind};
+use super::Broker;
+use crate::clients::conn::PauseReasons;
+use crate::clients::stages::Unwrapped;
+use crate::disconnect::ending;
+use crate::publish::Event;
 use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
 use bifro_transport::limiter::ConnPermit;
 use bifro_transport::ring::Outflow;
-use bifro_transport::stage::StageError;
-use bifro_transport::stage::websocket::{UpgradeRefusal, WsError};
 use std::io;
 use std::net::SocketAddr;
 
 impl Broker {
     /// A connection was accepted and admitted.
     pub fn open(&mut self, slot: Slot, listener: u16, peer: Option<SocketAddr>, permit: ConnPermit) {
-        self.clients.open(slot, listener, peer, permit);
+        self.hub.clients.open(slot, listener, peer, permit);
+    }
+
+    /// Handles bytes from the network.
+    pub fn receive(&mut self, slot: Slot, bytes: &[u8]) {
+        let clients = &mut self.hub.clients;
+        clients.metrics.received_bytes.add(bytes.len() as u64);
+        let Some(conn) = clients.conns.get_mut(slot).filter(|conn| !conn.closing) else { return };
+        conn.traffic.bytes_received += bytes.len() as u64;
+        if conn.admitted {
+            clients.outboxes.traffic.of(conn.session.tenant()).bytes_received.add(bytes.len() as u64);
+        }
+        let has_stages = conn.staged.is_some();
+        if let Some(shaper) = &mut conn.activity.to_mut().shaper
+            && shaper.received(bytes.len(), clients.now)
+        {
+            clients.pause(slot, PauseReasons::RATE);
+            clients.schedule(slot);
+        }
+        if has_stages {
+            self.receive_staged(slot, bytes);
+        } else {
+            self.feed(slot, bytes);
+        }
+    }
+
+    fn receive_staged(&mut self, slot: Slot, bytes: &[u8]) {
+        let mut app = std::mem::take(&mut self.app);
+        app.clear();
+        let Unwrapped { is_admitted, error, has_peer_closed } = self.hub.clients.unwrap_stages(slot, bytes, &mut app);
+        if is_admitted {
+            self.feed(slot, &app);
+        }
+        self.app = app;
+        if let Some(error) = error {
+            self.hub.clients.stage_failed(slot, &error);
+            self.run_effects();
+        } else if !is_admitted {
+            self.hub.clients.refuse_address(slot);
+            self.run_effects();
+        } else if has_peer_closed {
+            self.handle_peer_ended(slot);
+        }
     }
 
     /// A send has completed or failed.
     pub fn handle_sent(&mut self, slot: Slot, wire: Wire, error: Option<&io::Error>) {
-        self.clients.handle_sent(slot, wire, error);
+        self.hub.clients.handle_sent(slot, wire, error);
         if error.is_some() {
-            self.send_failed(slot);
+            // A client that has sent DISCONNECT and gone resets the connection at our next packet, so the socket may
+            // still hold input.
+            if self.hub.clients.conns.get(slot).is_some_and(|conn| conn.admitted) {
+                self.endings.await_unread(&mut self.hub, slot, None);
+            } else {
+                self.handle_broken(slot);
+            }
         }
         self.run_effects();
     }
 
     /// The answer to [`RingOp::Measure`](crate::RingOp::Measure). It may follow the end of a turn.
     pub fn handle_outflow(&mut self, slot: Slot, outflow: Outflow) {
-        self.clients.handle_outflow(slot, outflow);
+        self.hub.clients.handle_outflow(slot, outflow);
     }
 
-    /// A stage rejected the peer's input. Its error response is sent, then the connection is closed.
-    pub(crate) fn stage_failed(&mut self, slot: Slot, error: &StageError) {
-        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
-        self.metrics.handshake_failures.add(1);
-        // The stage has already written its closing message.
-        conn.activity.to_mut().ending.stages_closed = true;
-        if let (Some(staged), Some(origin)) = (&conn.staged, conn.session.origin_mut()) {
-            origin.peer = staged.pipeline.peer();
+    /// Goes on with the connections that end once their socket is read empty. `has_unread` says whether a
+    /// connection has input that was not passed to [`Self::receive`] yet.
+    pub fn end_read_empty(&mut self, has_unread: impl Fn(Slot) -> bool) {
+        for slot in self.endings.take_read_empty(&self.hub.clients.conns, has_unread) {
+            self.handle_peer_ended(slot);
         }
-        // A plain HTTP request to a WebSocket port is treated as a health probe.
-        let is_probe = matches!(error, StageError::WebSocket(WsError::Upgrade(UpgradeRefusal::NoUpgrade)));
-        let kind = if is_probe { EventKind::Probed } else { EventKind::ChannelError };
-        let event = Event::of(kind, None, error.to_string());
-        self.clients.with_session(slot, |session, cx, out| session.abandon(cx, event, out));
+    }
+
+    /// The connection is broken: nothing can be received or sent any more.
+    pub fn handle_broken(&mut self, slot: Slot) {
+        let Some(conn) = self.hub.clients.conns.get_mut(slot) else { return };
+        conn.activity.to_mut().ending.broken = true;
+        if conn.admitted {
+            self.handle_peer_ended(slot);
+        } else {
+            self.end_now(slot);
+        }
+        self.hub.clients.mark_dirty(slot);
+    }
+
+    /// The peer has shut down its sending side. Input already received is still handled, and the peer may still read.
+    pub fn handle_peer_ended(&mut self, slot: Slot) {
+        let Some(conn) = self.hub.clients.conns.get_mut(slot) else { return };
+        conn.activity.to_mut().ending.ended = true;
+        self.end_if_drained(slot);
+        self.endings.await_drained(&mut self.hub.clients, slot);
+    }
+
+    /// Ends the session of a connection whose input has ended, once all of it has taken effect.
+    pub(crate) fn end_if_drained(&mut self, slot: Slot) {
+        if ending::is_drained(&mut self.hub, slot) {
+            self.end_now(slot);
+        }
+    }
+
+    fn end_now(&mut self, slot: Slot) {
+        ending::end_session(&mut self.hub.clients, slot);
         self.run_effects();
     }
 
-    /// Fires the timers that are due.
-    pub(crate) fn handle_timers(&mut self) {
-        let mut due = std::mem::take(&mut self.due);
-        self.clients.wheel.advance(self.now, &mut due);
-        for slot in due.drain(..) {
-            self.handle_conn_timer(slot);
+    /// The end of a connection has taken too long. Handles its remaining packets without waiting for earlier ones.
+    pub(super) fn hurry(&mut self, slot: Slot) {
+        let (ending, publisher) = ending::stop_waiting(&mut self.hub.clients, slot);
+        self.resume_session(slot);
+        // A decision has its own deadline, and a DISCONNECT may wait behind it.
+        let is_asking = self.session(slot).is_some_and(|session| session.is_asking());
+        if ending.is_taken_over || ending.broken && !is_asking {
+            self.end_now(slot);
+        } else if let Some(conn) = self.hub.clients.conns.get_mut(slot) {
+            conn.activity.to_mut().ending.ended = true;
         }
-        self.due = due;
-        self.route(publish::Event::Timeout);
-        self.expire_endings();
-        if self.services.peek().next_timeout().is_some_and(|at| at <= self.now) {
-            self.services.ask().handle_timeout(self.now);
-        }
-        self.run_effects();
-    }
-
-    fn handle_conn_timer(&mut self, slot: Slot) {
-        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
-        if !conn.take_alarm(self.now) {
-            return;
-        }
-        if self.now < self.clients.excused_until {
-            let grace_until = &mut conn.activity.to_mut().grace_until;
-            *grace_until = Some(self.clients.excused_until).max(*grace_until);
-        }
-        if conn.activity.deadline.at().is_some_and(|at| at <= self.now) {
-            self.clients.handle_deadline(slot);
+        if ending.is_taken_over {
+            self.hub.route(Event::Overtaken(publisher));
             self.run_effects();
         }
-        self.clients.handle_shaper(slot);
-        self.clients.end_throttle(slot);
-        let Some(conn) = self.clients.conns.get(slot) else { return };
-        if conn.session_due_at().is_some_and(|at| at <= self.now) {
-            self.clients.with_session(slot, |session, cx, out| session.handle_timeout(cx, out));
+    }
+
+    /// An alarm of a connection has fired. It may be stale.
+    pub(super) fn handle_alarm(&mut self, slot: Slot) {
+        let now = self.now();
+        let Some(conn) = self.hub.clients.conns.get_mut(slot) else { return };
+        if !conn.take_alarm(now) {
+            return;
+        }
+        if now < self.hub.clients.excused_until {
+            let grace_until = &mut conn.activity.to_mut().grace_until;
+            *grace_until = Some(self.hub.clients.excused_until).max(*grace_until);
+        }
+        if conn.activity.deadline.at().is_some_and(|at| at <= now) {
+            self.hub.clients.handle_deadline(slot);
+            self.run_effects();
+        }
+        self.hub.clients.handle_shaper(slot);
+        self.hub.clients.end_throttle(slot);
+        let Some(conn) = self.hub.clients.conns.get(slot) else { return };
+        if conn.session_due_at().is_some_and(|at| at <= now) {
+            self.hub.clients.with_session(slot, |session, cx, out| session.handle_timeout(cx, out));
         }
         self.run_effects();
-        self.clients.schedule(slot);
-        self.clients.trim(slot);
+        self.hub.clients.schedule(slot);
+        self.hub.clients.trim(slot);
     }
 }

@@ -16,6 +16,7 @@
 //! The last three spare [small tenants](bifro_core::fair). A tenant is also starved and overrun by its own quota of
 //! session memory.
 
+use crate::process::counters::StoredMemory;
 use bifro_core::fair;
 use bifro_core::ids::TenantIdx;
 use bifro_core::limits::INBOX_OVERHEAD_BYTES;
@@ -28,14 +29,6 @@ pub(crate) const TIGHT_HIGH_WATER_BYTES: usize = 64 << 10;
 
 /// A shard reports what it stores when that has changed by one such part of its budget. So few turns write.
 const REPORT_PARTS: u64 = 512;
-
-/// What all shards of a node store, as they have last reported it.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-pub struct StoredMemory {
-    all_bytes: AtomicU64,
-    message_bytes: AtomicU64,
-}
 
 /// This shard's part of a sum in [`StoredMemory`].
 #[derive(Debug)]

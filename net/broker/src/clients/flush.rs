@@ -7,8 +7,8 @@
 use super::Clients;
 use super::activity::Deadline;
 use super::conn::{PauseReasons, RingOp};
-use super::observers::Observed;
 use super::parts::{Limit, PART_BYTES_MIN};
+use crate::process::observers::Observed;
 use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
 use std::io;

@@ -1,7 +1,17 @@
 //! The connections of one shard with their sessions, subscriptions, output and timers.
 //!
 //! [`Clients`] knows nothing of services, other shards or other nodes. A session's requests to them wait in
-//! [`Clients::effects`] for the [`Broker`](super::Broker).
+//! [`Clients::effects`] for `broker/effects.rs`.
+//!
+//! | files | job |
+//! |---|---|
+//! | [`conn`], [`activity`], [`lifecycle`] | the table of connections, and their deadlines |
+//! | [`stages`] | takes PROXY, TLS and WebSocket off the input |
+//! | [`backpressure`], [`throttle`], [`shaping`], [`budget`] | limits that pause a connection |
+//! | [`fanout`], [`delivery`], [`burst`], [`blobs`], [`replies`] | deliver a message to this shard's subscribers |
+//! | [`outboxes`], [`flush`], [`parts`] | send the output |
+//! | [`pace`], [`progress`] | subscribers that are slow, or do not read |
+//! | [`tenants`], [`observers`] | this shard's copy of the tenants; what operators watch |
 
 pub(super) mod activity;
 mod backpressure;
@@ -13,17 +23,20 @@ mod delivery;
 pub(super) mod fanout;
 mod flush;
 mod lifecycle;
-pub(super) mod observers;
+mod observers;
 mod outboxes;
 mod pace;
 mod parts;
 mod progress;
 pub(super) mod replies;
 mod shaping;
+pub(super) mod stages;
+pub(super) mod tenants;
 mod throttle;
 
-use super::{BrokerSettings, EventSink};
-use crate::process::tenants::TenantTable;
+use crate::process::hooks::EventSink;
+use crate::process::observers::{Observed, Observers};
+use crate::process::settings::BrokerSettings;
 use activity::Deadline;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
@@ -44,12 +57,13 @@ pub(super) use blobs::BlobKey;
 use budget::Budget;
 use conn::{ConnTable, PauseReasons, RingOp};
 use fanout::FanoutTable;
-use observers::{ConnectionTerms, Observed, Observers};
+use observers::terms_of;
 use outboxes::Outboxes;
 use shaping::Shaper;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+use tenants::TenantTable;
 
 /// Resolution of timers: keep-alive and deadlines may be late by this much.
 const TICK: Duration = Duration::from_millis(20);
@@ -86,11 +100,11 @@ pub(crate) struct Clients {
     pub(super) leaving: VecDeque<Slot>,
     /// What the ring has to do at the end of the turn.
     pub(super) ring_ops: VecDeque<RingOp>,
-    /// Work done in this turn; see [`TURN_WORK`](super::shard::TURN_WORK).
+    /// Work done in this turn; `TURN_WORK` in `shard/mod.rs` bounds it.
     pub(super) work: usize,
     pub(super) slow: pace::SlowReceivers,
     gathered: burst::Gathered,
-    settings: Arc<BrokerSettings>,
+    pub(super) settings: Arc<BrokerSettings>,
     pub(super) metrics: Arc<ShardMetrics>,
     events: EventSink,
     pub(super) observers: Observers,
@@ -210,7 +224,7 @@ impl Clients {
             self.outboxes.traffic.of(conn.session.tenant()).sessions_connected.add(conn.session.is_persistent().into());
             self.metrics.connect_seconds.observe(self.now.since(conn.traffic.since));
             if let (Some(observer), Some(client)) = (&self.observers.presence, conn.session.client()) {
-                observer.observe(Observed::Connected(client, slot, &ConnectionTerms::of(conn, &self.settings)));
+                observer.observe(Observed::Connected(client, slot, &terms_of(conn, &self.settings)));
             }
         }
         self.queue_effects(slot);
@@ -322,6 +336,12 @@ impl Clients {
         Some((session.client()?.clone(), session.tenant()))
     }
 
+    /// As [`Self::identity`], for an effect that only an authenticated session has. A connection stays in the table
+    /// until its last effect is carried out.
+    pub(crate) fn identified(&self, slot: Slot) -> (Client, TenantIdx) {
+        self.identity(slot).expect("the effect is of an authenticated session")
+    }
+
     pub(crate) fn report(&self, event: Event) {
         self.emit(&event);
     }
@@ -340,9 +360,8 @@ impl Clients {
             let activity = conn.activity.to_mut();
             let counted = std::mem::replace(&mut activity.quota_bytes, all);
             tenant.quota.recount(Resource::TotalSessionMemoryBytes, counted.into(), all.into());
-            tenant
-                .quota
-                .recount_unsent(std::mem::replace(&mut activity.quota_unsent_bytes, unsent).into(), unsent.into());
+            let counted = std::mem::replace(&mut activity.quota_unsent_bytes, unsent);
+            tenant.quota.recount_unsent(counted.into(), unsent.into());
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::conn::Conn;
 use super::flush::WirePool;
-use crate::process::tenants::TrafficTable;
+use super::tenants::TrafficTable;
 use bifro_core::ids::TenantIdx;
 use bifro_mqtt::session::{Effect, Outbox, Session, Tally};
 

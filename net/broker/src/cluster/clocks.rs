@@ -10,12 +10,13 @@
 //! Stored dates follow the median clock. Of an even number, either middle one may be right: see [`Calendar::between`].
 //! Tokens are checked against the local clock, so that no other node influences who is admitted here.
 
-use crate::broker::completions::Port;
+use crate::clients::Clients;
+use crate::frames;
+use crate::hub::Hub;
+use crate::hub::peers::ShardMessage;
 use crate::hub::remotes::Remotes;
-use crate::{Broker, ShardMessage, frames};
 use bifro_core::delayed::ClockLead;
 use bifro_core::ids::{NodeIdx, ShardId};
-use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
 use bifro_core::time::{Calendar, Instant};
@@ -46,8 +47,6 @@ struct Offset {
 pub(crate) struct Clocks {
     /// This machine's clock.
     own: Calendar,
-    /// The clock for stored dates.
-    agreed: Calendar,
     read_at: Instant,
     others: LiteMap<NodeIdx, Offset>,
     /// [`Self::lead_over`] for the last nodes that have gone, whose ranges this one may lead now.
@@ -90,16 +89,6 @@ impl Clocks {
         self.read_at = Instant::default();
     }
 
-    /// The instant at which the local wall clock reaches `date`.
-    pub(crate) const fn moment(&self, date: Instant) -> Instant {
-        self.own.moment(date)
-    }
-
-    /// The clock for stored dates.
-    pub(crate) const fn agreed(&self) -> Calendar {
-        self.agreed
-    }
-
     fn note(&mut self, node: NodeIdx, ahead_us: i64) {
         let offset = self.others.entry(node).or_default();
         let confirmed_us = std::cmp::min_by_key(offset.last_us, ahead_us, |us| us.unsigned_abs());
@@ -120,14 +109,15 @@ impl Clocks {
         }
     }
 
-    fn report_difference(&mut self, shard: ShardId, metrics: &ShardMetrics, nodes: &Nodes) {
+    fn report_difference(&mut self, Clients { shard, metrics, .. }: &Clients, nodes: &Nodes) {
+        let is_first_shard = *shard == ShardId(0);
         let (node, ahead_us) = self.worst(|offset| offset.confirmed_us);
-        if shard == ShardId(0) {
+        if is_first_shard {
             metrics.clock_difference_ms.set(self.worst(|offset| offset.last_us).1.unsigned_abs() / 1_000);
         }
         let differs = ahead_us.unsigned_abs() >= STEP_US;
         let was_reported = std::mem::replace(&mut self.is_reported, differs);
-        if differs && !was_reported && shard == ShardId(0) {
+        if differs && !was_reported && is_first_shard {
             let node = nodes.get(node).map(|node| node.id);
             tracing::warn!(
                 ?node,
@@ -138,95 +128,98 @@ impl Clocks {
         }
     }
 
-    /// Notifies the services if the clock for stored dates has changed.
-    fn agree_on_dates(&mut self, services: &mut Port) {
+    /// Notifies the services and the sessions if the clock for stored dates has changed.
+    fn agree_on_dates(&mut self, hub: &mut Hub) {
         let agreed = self.median();
-        if agreed.distance_us(self.agreed) >= FOLLOWED_US {
-            self.agreed = agreed;
-            services.ask().set_calendar(agreed);
+        if agreed.distance_us(hub.services.calendar()) >= FOLLOWED_US {
+            hub.services.set_calendar(agreed);
         }
         let lead = self.lead();
-        if std::mem::replace(&mut self.told_lead, lead) != lead {
-            services.ask().set_clock_lead(lead);
+        if lead != self.told_lead {
+            self.told_lead = lead;
+            hub.services.ask().set_clock_lead(lead);
         }
+        hub.update_delays();
     }
-}
 
-fn seconds(us: i64) -> String {
-    format!("{:+.1} s", us as f64 / 1e6)
-}
-
-impl Broker {
-    /// Whether it is time to call [`Self::set_clock`].
-    pub fn is_clock_due(&self) -> bool {
-        self.clocks.read_at <= self.now
+    /// Whether it is time to call [`Self::set_own`].
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        self.read_at <= now
     }
 
     /// Records a reading of the wall clock.
-    pub fn set_clock(&mut self, reading: Calendar) {
-        self.clocks.read_at = self.now + READ_INTERVAL;
-        let before = std::mem::replace(&mut self.clocks.own, reading);
+    pub(crate) fn set_own(&mut self, hub: &mut Hub, nodes: &Nodes, reading: Calendar) {
+        self.read_at = hub.clients.now + READ_INTERVAL;
+        let before = std::mem::replace(&mut self.own, reading);
         let step = reading.ahead_us().saturating_sub(before.ahead_us());
         if step != 0 {
-            self.clocks.others.iter_mut().for_each(|(_, other)| other.last_us = other.last_us.saturating_sub(step));
+            self.others.iter_mut().for_each(|(_, other)| other.last_us = other.last_us.saturating_sub(step));
         }
         if step.unsigned_abs() >= STEP_US {
-            if self.shard == ShardId(0) {
-                self.metrics.clock_steps.add(1);
+            if hub.clients.shard == ShardId(0) {
+                hub.clients.metrics.clock_steps.add(1);
                 tracing::warn!(
                     by = seconds(step),
                     "the clock of this machine was set: sessions and messages keep the time that they have left. \
                      Make sure that the clock is set before the broker starts (time-sync.target)"
                 );
             }
-            self.clients.reckon_credentials(step);
+            hub.clients.reckon_credentials(step);
         }
-        self.authenticator.set_calendar(reading);
-        self.metrics.links_older.set(self.remotes.older());
-        self.compare_clocks();
-        self.clocks.agree_on_dates(&mut self.services);
-        self.update_delays();
+        self.compare(&hub.clients, &mut hub.remotes, nodes);
+        self.agree_on_dates(hub);
     }
 
-    fn compare_clocks(&mut self) {
-        let nodes = self.remotes.nodes();
-        if let Some(lead) = self.clocks.lead_over(|node| !nodes.contains(node)) {
-            self.clocks.lead_over_gone = lead;
+    fn compare(&mut self, clients: &Clients, remotes: &mut Remotes, nodes: &Nodes) {
+        let live = remotes.nodes();
+        if let Some(lead) = self.lead_over(|node| !live.contains(node)) {
+            self.lead_over_gone = lead;
         }
-        self.clocks.others.retain(|node, _| nodes.contains(node));
-        self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
-        for node in nodes {
-            let must_ask = self.shard == ShardId(0) || !self.clocks.others.contains_key(&node);
-            if must_ask && let Some(batch) = self.remotes.batch(Via::To(node)) {
-                frames::put_ask_date(self.now, batch);
+        self.others.retain(|node, _| live.contains(node));
+        self.report_difference(clients, nodes);
+        for node in live {
+            let must_ask = clients.shard == ShardId(0) || !self.others.contains_key(&node);
+            if must_ask && let Some(batch) = remotes.batch(Via::To(node)) {
+                frames::put_ask_date(clients.now, batch);
             }
         }
     }
 
     /// Handles another node's reply with its time.
-    pub(crate) fn receive_date(&mut self, node: NodeIdx, asked_at: Instant, date: Instant) {
-        let took = self.now.since(asked_at);
-        if self.shard == ShardId(0) {
-            self.services.ask().note_round_trip(node, took);
+    pub(super) fn receive_date(
+        &mut self,
+        hub: &mut Hub,
+        nodes: &Nodes,
+        node: NodeIdx,
+        asked_at: Instant,
+        date: Instant,
+    ) {
+        let (now, is_first_shard) = (hub.clients.now, hub.clients.shard == ShardId(0));
+        let took = now.since(asked_at);
+        if is_first_shard {
+            hub.services.ask().note_round_trip(node, took);
         }
-        if asked_at > self.now || took > ROUND_TRIP_MAX {
+        if asked_at > now || took > ROUND_TRIP_MAX {
             return;
         }
         let ahead_us = i64::try_from(i128::from(date.as_micros()) - i128::from((asked_at + took / 2).as_micros()));
         let clock = Calendar::ahead_by(ahead_us.unwrap_or(i64::MAX));
-        if self.shard == ShardId(0) {
-            self.broadcast(|| ShardMessage::Clock(node, clock));
+        if is_first_shard {
+            hub.peers.broadcast(|| ShardMessage::Clock(node, clock));
         }
-        self.note_clock(node, clock);
+        self.set_other(hub, nodes, node, clock);
     }
 
     /// Records the wall clock of another node.
-    pub(crate) fn note_clock(&mut self, node: NodeIdx, clock: Calendar) {
-        self.clocks.note(node, clock.ahead_us().saturating_sub(self.clocks.own.ahead_us()));
-        self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
-        self.clocks.agree_on_dates(&mut self.services);
-        self.update_delays();
+    pub(crate) fn set_other(&mut self, hub: &mut Hub, nodes: &Nodes, node: NodeIdx, clock: Calendar) {
+        self.note(node, clock.ahead_us().saturating_sub(self.own.ahead_us()));
+        self.report_difference(&hub.clients, nodes);
+        self.agree_on_dates(hub);
     }
+}
+
+fn seconds(us: i64) -> String {
+    format!("{:+.1} s", us as f64 / 1e6)
 }
 
 #[cfg(test)]

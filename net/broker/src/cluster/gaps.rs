@@ -9,19 +9,24 @@
 //! - A report may never come, because its sender dies or stays out of reach. So a shard that was *absent* (frozen, or
 //!   in contact with only a minority) assumes a gap unless all its peers are back within [`REPORTS_AWAITED_FOR`].
 
+use crate::clients::Clients;
 use crate::clients::fanout::Route;
-use crate::{Broker, Mutation, ShardMessage, frames};
+use crate::frames;
+use crate::hub::peers::{Peers, ShardMessage};
+use crate::hub::remotes::Remotes;
+use crate::mutation::Mutation;
+use crate::publish::Routed;
 use bifro_core::absence::{Missed, filter_id, filter_name};
 use bifro_core::ids::{NodeIdx, ShardId, Slot};
 use bifro_core::message::QoS;
-use bifro_core::nodes::Node;
-use bifro_core::nodes::Nodes;
+use bifro_core::nodes::{Node, Nodes};
 use bifro_core::pause::Pause;
 use bifro_core::ports::{ClusterView, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::INBOX_ORPHANED_MAX;
 use bifro_mqtt::reason::Reason;
+use bifro_services::RangeServices;
 use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,19 +36,6 @@ const REPORTS_AWAITED_FOR: Duration = INBOX_ORPHANED_MAX;
 
 /// Connections and subscriptions that are checked in one turn.
 const CHECKS_PER_TURN: usize = if cfg!(test) { 2 } else { 4_096 };
-
-/// The messages with QoS 1 or 2 that a shard has routed for the whole cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Routed {
-    count: u64,
-    last_at: Instant,
-}
-
-impl Routed {
-    pub(crate) const fn note(&mut self, now: Instant) {
-        (self.count, self.last_at) = (self.count + 1, now);
-    }
-}
 
 /// What a shard knows of another process.
 #[derive(Debug, Default)]
@@ -133,7 +125,9 @@ impl Gaps {
         let is_minority_with = |peers: usize| !cluster.are_ranges_known && 2 * (peers + 1) < nodes.members.len();
         // The others declare a node that is cut off dead long before it declares them dead. Only its leases show that.
         if is_minority_with(nodes.others.len().saturating_sub(silent.len())) {
-            cluster.unsynced.iter().for_each(|&node| self.await_report(now, nodes, node).absent_at = Some(now));
+            for &node in cluster.unsynced {
+                self.await_report(now, nodes, node).absent_at = Some(now);
+            }
         }
         let is_minority = is_minority_with(nodes.others.len());
         let mut assumed = None;
@@ -176,6 +170,82 @@ impl Gaps {
     pub(crate) const fn is_closing(&self) -> bool {
         self.place.is_some()
     }
+
+    /// Tells a node over a new link that messages were routed without it.
+    pub(super) fn report(&self, now: Instant, remotes: &mut Remotes, node: NodeIdx) {
+        if !Mutation::HideGaps.is_planted()
+            && let Some(at) = self.peers.get(&node).and_then(|peer| peer.bypassed_at)
+            && let Some(batch) = remotes.batch(Via::To(node))
+        {
+            frames::put_gap(at, now, batch);
+        }
+    }
+
+    /// Takes the [report](frames::Frame::Gap) of a shard. The gap has ended `at` a time of that shard's clock, which is
+    /// `ended_at` here.
+    pub(super) fn receive_report(
+        &mut self,
+        peers: &mut Peers,
+        from: (NodeIdx, ShardId),
+        at: Instant,
+        ended_at: Instant,
+    ) {
+        let last = self.reported.insert(from, at);
+        if last != Some(at) {
+            self.announce(peers, ended_at);
+        }
+    }
+
+    fn announce(&mut self, peers: &mut Peers, ended_at: Instant) {
+        self.begin_closing(ended_at);
+        peers.broadcast(|| ShardMessage::Gap(ended_at));
+    }
+
+    /// Assumes a gap if reports stay away, and disconnects the next few subscribers that have a gap.
+    pub(crate) fn advance(
+        &mut self,
+        clients: &mut Clients,
+        services: &RangeServices,
+        peers: &mut Peers,
+        nodes: &Nodes,
+    ) {
+        let cluster = ClusterView { unsynced: services.unsynced(), ..services.cluster() };
+        if (!cluster.are_ranges_known || !self.awaited.is_empty())
+            && let Some(ended_at) = self.check_awaited(clients.now, nodes, &cluster, services.silent())
+        {
+            self.announce(peers, ended_at);
+        }
+        let Some(mut place) = self.place else { return };
+        let mut checks = 0;
+        while checks < CHECKS_PER_TURN && place < clients.conns.bound() {
+            let slot = clients.conns.at(place);
+            place += 1;
+            checks += 1 + slot.and_then(|slot| clients.conns.get(slot)).map_or(0, |conn| conn.subs.len());
+            if let Some(slot) = slot.filter(|slot| self.has_gap(clients, *slot)) {
+                clients.metrics.subscribers_bypassed.add(1);
+                clients.close(slot, Reason::SERVER_BUSY);
+            }
+        }
+        self.place = (place < clients.conns.bound()).then_some(place);
+        if self.place.is_none() {
+            (self.ended_at, self.filters, self.is_open) = Default::default();
+        }
+    }
+
+    /// Persistent sessions have no entries in the fan-out table, and nothing is promised before SUBACK.
+    fn has_gap(&self, clients: &Clients, slot: Slot) -> bool {
+        let Some(conn) = clients.conns.get(slot) else { return false };
+        let (fanout, tenant) = (clients.fanout(), &clients.tenants.ctx(conn.session.tenant()).name);
+        let mut gaps = conn.subs.iter().filter_map(|sub| {
+            let entry = fanout
+                .entry(fanout.place(sub.entry)?)
+                .filter(|entry| self.is_open || matches!(entry.route, Route::Added))?;
+            entry.subscribers.get(sub.position as usize).filter(|it| it.options.qos != QoS::AtMostOnce)?;
+            let name = filter_name(tenant, filter_id(&entry.filter, entry.group.as_deref()));
+            Some(self.filters.get(&name).copied().unwrap_or_default().max(self.ended_at))
+        });
+        conn.session.is_connected() && gaps.any(|ended_at| conn.traffic.since <= ended_at)
+    }
 }
 
 /// Whether most of the members that store sessions are out of reach.
@@ -183,78 +253,6 @@ fn lacks_most_stores(nodes: &Nodes) -> bool {
     let stores = nodes.members.iter().filter(|member| member.duties.roles.has(Roles::INBOX)).map(|member| member.id);
     let missing = stores.clone().filter(|&id| id != nodes.me && nodes.others.iter().all(|node| node.id != id));
     2 * missing.count() > stores.count()
-}
-
-impl Broker {
-    /// Call it before the services and the router learn of the change.
-    pub(crate) fn track_absences(&mut self, nodes: &Nodes) {
-        let is_noted = |node: &Node| self.services.ask().pass_over(self.now, node.idx);
-        self.gaps.set_nodes(self.now, &self.nodes, nodes, self.router.routed(), is_noted);
-    }
-
-    /// Tells a node over a new link that messages were routed without it.
-    pub(crate) fn report_gap(&mut self, node: NodeIdx) {
-        if !Mutation::HideGaps.is_planted()
-            && let Some(at) = self.gaps.peers.get(&node).and_then(|peer| peer.bypassed_at)
-            && let Some(batch) = self.remotes.batch(Via::To(node))
-        {
-            frames::put_gap(at, self.now, batch);
-        }
-    }
-
-    /// Takes a [report](frames::Frame::Gap). Its time on the way makes the gap seem to end later, which is safe.
-    pub(crate) fn receive_gap(&mut self, node: NodeIdx, shard: ShardId, at: Instant, sent_at: Instant) {
-        if self.gaps.reported.insert((node, shard), at) != Some(at) {
-            self.announce_gap(self.services().lease_clock().convert(at, sent_at, self.now).min(self.now));
-        }
-    }
-
-    fn announce_gap(&mut self, ended_at: Instant) {
-        self.gaps.begin_closing(ended_at);
-        self.broadcast(|| ShardMessage::Gap(ended_at));
-    }
-
-    /// Disconnects the next few subscribers that have a gap.
-    pub(crate) fn continue_gaps(&mut self) {
-        let services = self.services.peek();
-        let cluster = ClusterView { unsynced: services.unsynced(), ..services.cluster() };
-        if (!cluster.are_ranges_known || !self.gaps.awaited.is_empty())
-            && let Some(ended_at) = self.gaps.check_awaited(self.now, &self.nodes, &cluster, services.silent())
-        {
-            self.announce_gap(ended_at);
-        }
-        let Some(mut place) = self.gaps.place else { return };
-        let mut checks = 0;
-        while checks < CHECKS_PER_TURN && place < self.clients.conns.bound() {
-            let slot = self.clients.conns.at(place);
-            place += 1;
-            checks += 1 + slot.and_then(|slot| self.clients.conns.get(slot)).map_or(0, |conn| conn.subs.len());
-            if let Some(slot) = slot.filter(|slot| self.has_gap(*slot)) {
-                self.metrics.subscribers_bypassed.add(1);
-                self.clients.close(slot, Reason::SERVER_BUSY);
-            }
-        }
-        self.gaps.place = (place < self.clients.conns.bound()).then_some(place);
-        if self.gaps.place.is_none() {
-            (self.gaps.ended_at, self.gaps.filters, self.gaps.is_open) = Default::default();
-        }
-        self.run_effects();
-    }
-
-    /// Persistent sessions have no entries in the fan-out table, and nothing is promised before SUBACK.
-    fn has_gap(&self, slot: Slot) -> bool {
-        let Some(conn) = self.clients.conns.get(slot) else { return false };
-        let (fanout, tenant) = (self.clients.fanout(), &self.clients.tenants.ctx(conn.session.tenant()).name);
-        let mut gaps = conn.subs.iter().filter_map(|sub| {
-            let entry = fanout
-                .entry(fanout.place(sub.entry)?)
-                .filter(|entry| self.gaps.is_open || matches!(entry.route, Route::Added))?;
-            entry.subscribers.get(sub.position as usize).filter(|it| it.options.qos != QoS::AtMostOnce)?;
-            let name = filter_name(tenant, filter_id(&entry.filter, entry.group.as_deref()));
-            Some(self.gaps.filters.get(&name).copied().unwrap_or_default().max(self.gaps.ended_at))
-        });
-        conn.session.is_connected() && gaps.any(|ended_at| conn.traffic.since <= ended_at)
-    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 //!
 //! Rights may be outdated too. So sessions reattach, and get their queued messages, only when the node has caught up.
 
-use crate::Broker;
+use super::gaps::Gaps;
 use crate::clients::Clients;
 use crate::clients::conn::{Conn, PauseReasons};
 use bifro_core::absence::{Names, client_name};
@@ -31,7 +31,7 @@ const BACKLOG_ACCEPTED_WITHIN: Duration = Duration::from_millis(100);
 const ENDING_DOUBTED_FOR: Duration = Duration::from_secs(10);
 
 /// Held sessions that reattach in one turn.
-const REATTACHED_PER_TURN: usize = 1_024;
+pub(crate) const REATTACHED_PER_TURN: usize = 1_024;
 
 /// What a shard knows about its last pause.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Stale {
         let open = self.doubt.take().filter(|doubt| doubt.settled_at.is_none());
         self.doubt = Some(Doubt { pause, moved: open.map_or_default(|doubt| doubt.moved), settled_at: None });
         if pause.is_long() {
-            clients.close_unanswered();
+            close_unanswered(clients);
         }
     }
 
@@ -116,66 +116,51 @@ impl Stale {
             .zip(clients.conns.get(slot))
             .is_some_and(|(doubt, conn)| doubt.is_stale(clients.now, conn, expects_answer));
         if is_stale {
-            clients.close_stale(slot);
+            close_stale(clients, slot);
         }
         is_stale
     }
-}
 
-impl Broker {
-    /// The range of a connection's session or will has a new leader.
-    pub(crate) fn handle_inbox_moved(&mut self, conn: ConnRef) {
-        if self.clients.authorizer.is_current(Duration::ZERO) {
-            self.reattach(conn);
-        } else {
-            self.stale.unattached.push_back((self.now, conn));
-        }
-    }
-
-    fn reattach(&mut self, conn: ConnRef) {
-        self.clients.with_session(conn.slot, |session, _, out| session.handle_inbox_moved(out));
-        self.wills.reattach(&self.clients, &mut self.services, conn);
-    }
-
-    /// Lets go on what has waited for the reports or for the rights.
-    pub(crate) fn continue_catching_up(&mut self) {
-        let now = self.now;
-        self.stale.doubt.take_if(|doubt| doubt.settled_at.is_some_and(|at| at + ENDING_DOUBTED_FOR <= now));
-        if let Some(doubt) = self.stale.doubt.as_mut().filter(|doubt| doubt.settled_at.is_none())
-            && (!self.gaps.awaits_reports() || doubt.pause.ended_at + CATCH_UP_AWAITED_MAX <= now)
+    /// Lets the input go on that has waited, once the reports have come or are overdue.
+    #[inline]
+    pub(crate) fn settle(&mut self, clients: &mut Clients, gaps: &Gaps) {
+        let now = clients.now;
+        self.doubt.take_if(|doubt| doubt.settled_at.is_some_and(|at| at + ENDING_DOUBTED_FOR <= now));
+        if let Some(doubt) = self.doubt.as_mut().filter(|doubt| doubt.settled_at.is_none())
+            && (!gaps.awaits_reports() || doubt.pause.ended_at + CATCH_UP_AWAITED_MAX <= now)
         {
-            if self.gaps.awaits_reports() && doubt.pause.is_long() {
+            if gaps.awaits_reports() && doubt.pause.is_long() {
                 doubt.moved = Names::ALL;
             }
             doubt.settled_at = Some(now);
-            self.clients.resumable.append(&mut self.stale.waiting);
+            clients.resumable.append(&mut self.waiting);
         }
-        for _ in 0..REATTACHED_PER_TURN {
-            // This wait has no limit. A node that is cut off counts as current, and any other is fetching the rights.
-            let is_current = |age| self.clients.authorizer.is_current(age) && !self.revocation.is_scanning();
-            let Some((_, conn)) = self.stale.unattached.pop_front_if(|(since, _)| is_current(now.since(*since))) else {
-                return;
-            };
-            self.reattach(conn);
-            self.run_effects();
+    }
+
+    /// The range of a connection's session or will has a new leader, but this node may lack a change of rights.
+    pub(crate) fn await_rights(&mut self, now: Instant, conn: ConnRef) {
+        self.unattached.push_back((now, conn));
+    }
+
+    /// The next connection that may reattach. The wait has no limit: a node that is cut off counts as current, and any
+    /// other is fetching the rights.
+    pub(crate) fn pop_current(&mut self, clients: &Clients) -> Option<ConnRef> {
+        let is_current = |(since, _): &mut (Instant, ConnRef)| clients.authorizer.is_current(clients.now.since(*since));
+        self.unattached.pop_front_if(is_current).map(|(_, conn)| conn)
+    }
+}
+
+/// Closes the connections whose CONNECT was read before the pause, and has no answer yet.
+fn close_unanswered(clients: &mut Clients) {
+    let is_unanswered = |conn: &Conn| !conn.closing && !conn.session.is_connected() && !conn.session.wants_packets();
+    for place in 0..clients.conns.bound() {
+        if let Some(slot) = clients.conns.at(place).filter(|slot| clients.conns.get(*slot).is_some_and(is_unanswered)) {
+            close_stale(clients, slot);
         }
     }
 }
 
-impl Clients {
-    /// Closes the connections whose CONNECT was read before the pause, and has no answer yet.
-    fn close_unanswered(&mut self) {
-        let is_unanswered =
-            |conn: &Conn| !conn.closing && !conn.session.is_connected() && !conn.session.wants_packets();
-        for place in 0..self.conns.bound() {
-            if let Some(slot) = self.conns.at(place).filter(|slot| self.conns.get(*slot).is_some_and(is_unanswered)) {
-                self.close_stale(slot);
-            }
-        }
-    }
-
-    fn close_stale(&mut self, slot: Slot) {
-        self.metrics.connections_stale.add(1);
-        self.close(slot, Reason::SERVER_BUSY);
-    }
+fn close_stale(clients: &mut Clients, slot: Slot) {
+    clients.metrics.connections_stale.add(1);
+    clients.close(slot, Reason::SERVER_BUSY);
 }

@@ -8,7 +8,8 @@
 //! device does after CONNACK is not counted, but it delays the next CONNECTs, and so slows the admission down too.
 //!
 //! A client takes its client id before it waits, which is cheap. So if it gives up and connects again, on any shard or
-//! node, the new connection closes the waiting one. For a CONNECT that has waited through a freeze, see `stale.rs`.
+//! node, the new connection closes the waiting one. For a CONNECT that has waited through a freeze, see
+//! `cluster/stale.rs`.
 
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::lanes::Lanes;

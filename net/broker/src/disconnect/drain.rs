@@ -1,9 +1,8 @@
 //! Redirects clients to other nodes: all clients if this node is being drained, otherwise those that a traffic rule
 //! assigns elsewhere ([`bifro_core::traffic`]). New ones are refused. Connected ones are closed at a bounded rate, so
-//! that the other nodes are not overloaded. Unlike a shutdown ([`crate::disconnect::shutdown`]), this has no deadline and can be
+//! that the other nodes are not overloaded. Unlike a shutdown ([`super::shutdown`]), this has no deadline and can be
 //! cancelled.
 
-use crate::Broker;
 use crate::clients::Clients;
 use bifro_core::client::Version;
 use bifro_core::ids::Slot;
@@ -11,7 +10,6 @@ use bifro_core::nodes::{Elsewhere, Nodes};
 use bifro_core::time::Instant;
 use bifro_core::traffic::Service;
 use bifro_mqtt::reason::Reason;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Slots of the connection table that are scanned per turn.
@@ -48,6 +46,38 @@ impl Drain {
         Self { selection, per_s, price, earned_at: now, credit: price, place: 0 }
     }
 
+    /// What is to do after a change of membership, of this node's duties or of the traffic rules.
+    pub(crate) fn plan(under_way: Option<Self>, clients: &Clients, nodes: &Nodes) -> Option<Self> {
+        let has_rules = nodes.traffic.rules.iter().any(|rule| rule.service == Service::Mqtt);
+        let selection = match nodes.my_duties().is_draining {
+            true => Selection::All,
+            false if has_rules => Selection::Misplaced(clients.conns.bound()),
+            false => return None,
+        };
+        Some(match under_way {
+            Some(under_way) => Self { selection, ..under_way },
+            None => Self::new(clients.now, clients.settings.drain_per_s, clients.settings.shards, selection),
+        })
+    }
+
+    /// Redirects the next few clients.
+    pub(crate) fn advance(&mut self, clients: &mut Clients, nodes: &Nodes) {
+        let bound = clients.conns.bound();
+        self.earn(clients.now);
+        for _ in 0..bound.min(PLACES_PER_TURN) {
+            let Some(place) = self.next(bound) else { break };
+            let connected = |slot: &Slot| clients.conns.get(*slot).is_some_and(|conn| conn.session.is_connected());
+            let Some(slot) = clients.conns.at(place).filter(connected) else { continue };
+            if self.selection == Selection::All {
+                clients.metrics.drained.add(1);
+                send_elsewhere(clients, nodes, slot);
+            } else if !redirect(clients, nodes, slot) {
+                continue;
+            }
+            self.spend();
+        }
+    }
+
     fn earn(&mut self, now: Instant) {
         let credit_max = (BURST.as_micros() as u64 * u64::from(self.per_s)).max(self.price);
         let elapsed = u64::try_from(now.since(self.earned_at).as_micros()).unwrap_or(u64::MAX);
@@ -69,7 +99,7 @@ impl Drain {
     }
 
     /// Whether the scan for misplaced clients is complete.
-    fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.selection == Selection::Misplaced(0)
     }
 
@@ -78,75 +108,25 @@ impl Drain {
     }
 }
 
-impl Clients {
-    /// Redirects a client to a node that serves its tenant. Returns false if the client stays here.
-    pub(crate) fn redirect(&mut self, nodes: &Nodes, slot: Slot) -> bool {
-        let Some(Elsewhere { reference }) = self.elsewhere(nodes, slot) else { return false };
-        self.metrics.redirected.add(1);
-        self.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
-        true
-    }
-
-    /// Redirects a client from a draining node to one that accepts clients.
-    pub(crate) fn send_elsewhere(&mut self, nodes: &Nodes, slot: Slot) {
-        let belongs = self.elsewhere(nodes, slot).and_then(|elsewhere| elsewhere.reference);
-        let reference = belongs.or_else(|| nodes.reference(slot.index.into(), |_| true));
-        self.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
-    }
-
-    fn elsewhere<'n>(&self, nodes: &'n Nodes, slot: Slot) -> Option<Elsewhere<'n>> {
-        let (client, tenant) = self.identity(slot)?;
-        let supports_redirect = self.conns.get(slot)?.session.version() == Version::V5;
-        nodes.elsewhere(&self.tenants.ctx(tenant).name, &client.client_id, supports_redirect)
-    }
+/// Redirects a client to a node that serves its tenant. Returns false if the client stays here.
+pub(crate) fn redirect(clients: &mut Clients, nodes: &Nodes, slot: Slot) -> bool {
+    let Some(Elsewhere { reference }) = elsewhere(clients, nodes, slot) else { return false };
+    clients.metrics.redirected.add(1);
+    clients.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
+    true
 }
 
-impl Broker {
-    /// Handles a change of membership, of this node's duties or of the traffic rules.
-    pub(crate) fn place_clients(&mut self, nodes: &Arc<Nodes>) {
-        self.nodes = nodes.clone();
-        let has_rules = nodes.traffic.rules.iter().any(|rule| rule.service == Service::Mqtt);
-        let selection = match nodes.my_duties().is_draining {
-            true => Some(Selection::All),
-            false => has_rules.then(|| Selection::Misplaced(self.clients.conns.bound())),
-        };
-        let (per_s, shards) = (self.settings.drain_per_s, self.settings.shards);
-        self.drain = match (self.drain.take(), selection) {
-            (Some(under_way), Some(selection)) => Some(Drain { selection, ..under_way }),
-            (None, Some(selection)) => Some(Drain::new(self.now, per_s, shards, selection)),
-            (_, None) => None,
-        };
-    }
+/// Redirects a client from a draining node to one that accepts clients.
+pub(crate) fn send_elsewhere(clients: &mut Clients, nodes: &Nodes, slot: Slot) {
+    let belongs = elsewhere(clients, nodes, slot).and_then(|elsewhere| elsewhere.reference);
+    let reference = belongs.or_else(|| nodes.reference(slot.index.into(), |_| true));
+    clients.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
+}
 
-    /// Redirects the next few clients.
-    pub(crate) fn continue_drain(&mut self) {
-        let bound = self.clients.conns.bound();
-        let Some(drain) = &mut self.drain else { return };
-        drain.earn(self.now);
-        for _ in 0..bound.min(PLACES_PER_TURN) {
-            let Some(place) = drain.next(bound) else { break };
-            let connected = |slot: &Slot| self.clients.conns.get(*slot).is_some_and(|conn| conn.session.is_connected());
-            let Some(slot) = self.clients.conns.at(place).filter(connected) else { continue };
-            if drain.selection == Selection::All {
-                self.metrics.drained.add(1);
-                self.clients.send_elsewhere(&self.nodes, slot);
-            } else if !self.clients.redirect(&self.nodes, slot) {
-                continue;
-            }
-            drain.spend();
-        }
-        self.drain.take_if(|drain| drain.is_over());
-        self.run_effects();
-    }
-
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.drain.as_ref().is_some_and(|drain| drain.selection == Selection::All)
-    }
-
-    /// Whether clients are left to scan or redirect.
-    pub(crate) fn is_draining(&self) -> bool {
-        self.drain.is_some() && self.clients.conns.len() > 0
-    }
+fn elsewhere<'n>(clients: &Clients, nodes: &'n Nodes, slot: Slot) -> Option<Elsewhere<'n>> {
+    let (client, tenant) = clients.identity(slot)?;
+    let supports_redirect = clients.conns.get(slot)?.session.version() == Version::V5;
+    nodes.elsewhere(&clients.tenants.ctx(tenant).name, &client.client_id, supports_redirect)
 }
 
 #[cfg(test)]

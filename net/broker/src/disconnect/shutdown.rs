@@ -1,9 +1,12 @@
 //! Paces a shutdown. Sessions are closed at an even rate over a share of the available time. A minimum rate lets a node
 //! with few sessions finish early.
 
-use crate::broker::completions::Awaited;
-use crate::publish::Event;
-use crate::{Broker, Mutation, RingOp, ShardMessage};
+use crate::announce::held::Held;
+use crate::clients::Clients;
+use crate::hub::Hub;
+use crate::hub::peers::ShardMessage;
+use crate::hub::port::Awaited;
+use crate::mutation::Mutation;
 use bifro_core::nodes::Nodes;
 use bifro_core::time::Instant;
 use bifro_core::timing::DETACH_TIMEOUT_WITH_MAJORITY;
@@ -37,7 +40,7 @@ pub(crate) struct Shutdown {
 }
 
 impl Shutdown {
-    fn new(now: Instant, within: Duration) -> Self {
+    pub(crate) fn new(now: Instant, within: Duration) -> Self {
         let until = now + within * SHARE_PERCENT / 100;
         Self { begun: now, until, deadline: now + within, closed: 0, empty_since: None, announced: false }
     }
@@ -64,63 +67,44 @@ impl Shutdown {
     const fn announce(&mut self) -> bool {
         !std::mem::replace(&mut self.announced, true)
     }
-}
 
-impl Broker {
-    /// Stops accepting connections and begins to end all sessions.
-    pub(crate) fn begin_shutdown(&mut self, within: Duration) {
-        self.clients.ring_ops.push_back(RingOp::StopListening);
-        self.shutdown.get_or_insert_with(|| Shutdown::new(self.now, within));
-        self.route(Event::ShuttingDown);
-        self.services.ask().hand_over(self.now, within);
-        self.run_effects();
+    pub(crate) fn is_overdue(&self, now: Instant) -> bool {
+        now >= self.deadline
     }
 
-    pub(crate) const fn is_shutting_down(&self) -> bool {
-        self.shutdown.is_some()
+    /// Ends the next few sessions.
+    pub(crate) fn close_next(&mut self, clients: &mut Clients) {
+        let indexes = self.advance(clients.now, clients.conns.bound());
+        clients.close_all(indexes, Reason::SERVER_SHUTTING_DOWN);
     }
 
-    /// Ends the next few sessions of a stopping shard. Returns true when the deadline has passed or no shard has
-    /// connections left. Sessions on other shards may need this shard's data until then.
-    #[inline]
-    pub fn continue_shutdown(&mut self) -> bool {
-        self.shutdown.is_some() && self.advance_shutdown()
-    }
-
-    fn advance_shutdown(&mut self) -> bool {
-        let Some(shutdown) = &mut self.shutdown else { return false };
-        if self.now >= shutdown.deadline {
-            return true;
-        }
-        self.clients.close_all(shutdown.advance(self.now, self.clients.conns.bound()), Reason::SERVER_SHUTTING_DOWN);
-        self.run_effects();
-        let Some(shutdown) = &mut self.shutdown else { return false };
-        let has_connections = self.clients.conns.len() > 0 && !Mutation::StopWithConnections.is_planted();
+    /// Takes the steps that follow the last connection. Returns true when the shard may stop. Sessions on other shards
+    /// may need this shard's data until all shards are empty.
+    pub(crate) fn finish(&mut self, hub: &mut Hub, nodes: &Nodes, held: &Held) -> bool {
+        let now = hub.clients.now;
+        let has_connections = hub.clients.conns.len() > 0 && !Mutation::StopWithConnections.is_planted();
         // A range without a leader blocks publishers on other nodes.
-        if has_connections || !self.services.peek().is_handed_over() {
+        if has_connections || !hub.services.peek().is_handed_over() {
             return false;
         }
         // Wait for session state, wills and the results of jobs to be stored.
-        let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
-        if (is_detaching
-            || self.router.has_unrepeatable()
-            || !self.held.is_empty()
-            || self.endings.has_last_steps()
-            || self.services.peek().has_workers())
-            && shutdown.may_wait(self.now, &self.nodes)
-        {
+        let is_storing = hub.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }))
+            || hub.router.has_unrepeatable()
+            || !held.is_empty()
+            || !hub.last_words.is_empty()
+            || hub.services.peek().has_workers();
+        if is_storing && self.may_wait(now, nodes) || hub.router.is_redelivering(now) {
             return false;
         }
-        if self.router.is_redelivering(self.now) {
+        if self.announce() {
+            hub.peers.broadcast(|| ShardMessage::Emptied);
+        }
+        if !hub.peers.are_all_empty() {
             return false;
         }
-        if shutdown.announce() {
-            self.broadcast(|| ShardMessage::Emptied);
-        }
-        let are_all_empty = self.peers_emptied + 1 >= self.settings.shards;
-        let Some(shutdown) = self.shutdown.as_mut().filter(|_| are_all_empty) else { return false };
-        shutdown.deadline = shutdown.deadline.min(self.now + self.services.ask().retire());
-        self.now >= shutdown.deadline
+        let wait = hub.services.ask().retire();
+        self.deadline = self.deadline.min(now + wait);
+        self.is_overdue(now)
     }
 }
 

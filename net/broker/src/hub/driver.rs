@@ -1,92 +1,38 @@
-//! Connects the [`Router`](crate::publish::Router) to the rest of the shard: passes events in, carries effects out.
+//! Carries out the effects of the [`Router`](crate::publish::Router), and answers its questions.
 
-use crate::Mutation;
-use crate::admin::Admin;
-use crate::broker::completions::{Port, Requests};
+use super::blobs;
+use super::last_words::{LastStep, LastWords};
+use super::operators::OperatorPublishes;
+use super::peers::{Peers, ShardMessage};
+use super::port::Port;
+use super::remotes::Remotes;
 use crate::clients::Clients;
-use crate::disconnect::ending::{Endings, LastStep};
-use crate::hub::remotes::Remotes;
-use crate::publish::{
-    Caller, Driver, Effect, Event, LinkState, NodeRequest, Principal, PublishRef, Qos2Publish, ServiceRequest,
-};
-use crate::{Broker, ShardMessage};
+use crate::mutation::Mutation;
+use crate::publish::{Caller, Driver, Effect, LinkState, NodeRequest, Qos2Publish, ServiceRequest};
 use bifro_core::absence::filter_name;
 use bifro_core::blob::Blob;
-use bifro_core::client::{Client, Version};
+use bifro_core::client::Version;
 use bifro_core::event::{Event as Report, EventKind};
-use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
-use bifro_core::message::{Message, MessageView};
+use bifro_core::ids::{NodeIdx, ReqId, Slot, TenantIdx};
+use bifro_core::message::MessageView;
 use bifro_core::ports::{ClusterView, InternalState, Matches, RetainWrite, RetainedMessage, StoredPublish};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{PublishToken, Published};
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-impl Broker {
-    /// Passes an event to the router.
-    #[inline(always)]
-    pub(crate) fn route(&mut self, event: Event<'_>) {
-        let Self { router, clients, services, remotes, to_peers, admin, endings, .. } = self;
-        router.handle(
-            event,
-            &mut ShardDriver { clients, services, remotes, to_peers, admin, endings, slow_receiver: None },
-        );
-    }
-
-    /// Publishes the will of a client that has gone.
-    pub(crate) fn publish_will(&mut self, tenant: TenantIdx, client: &Client, will: &Message, principal: Principal) {
-        let view = &MessageView { is_will: true, ..will.view() };
-        self.metrics.wills_published.add(1);
-        self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
-        self.clients.observe_message(tenant, Some(client), view);
-        let announce =
-            |this: &mut Self, view: &MessageView<'_>| this.route(Event::Announce { tenant, view, client, principal });
-        if !self.with_sender((tenant, client), view, announce) {
-            // Its topic was an ordinary one at CONNECT, and stays one.
-            announce(self, view);
-        }
-    }
-
-    /// Releases the publishes whose slow receivers have made room in this turn.
-    pub(crate) fn advance_pace(&mut self) {
-        let mut at = 0;
-        while (!self.clients.slow.is_idle() || self.router.held() > 0)
-            && let Some(&slot) = self.clients.dirty.get(at)
-        {
-            at += 1;
-            let (is_blocked, caught_up) = (self.clients.is_blocked(slot), self.clients.take_caught_up(slot));
-            self.caught_up(caught_up);
-            if is_blocked {
-                self.route(Event::Blocked(slot));
-            }
-        }
-        if !self.clients.slow.is_idle() {
-            let released = self.clients.expire_slow();
-            self.caught_up(released);
-        }
-        self.metrics.publishes_held.set(self.router.held() as u64);
-    }
-
-    pub(crate) fn caught_up(&mut self, publishes: VecDeque<PublishRef>) {
-        for publish in publishes {
-            self.route(Event::CaughtUp(publish));
-        }
-    }
-}
-
-/// The parts of a broker that the router works with.
-struct ShardDriver<'a> {
-    clients: &'a mut Clients,
-    services: &'a mut Port,
-    remotes: &'a mut Remotes,
-    to_peers: &'a mut Vec<(ShardId, ShardMessage)>,
-    admin: &'a mut Admin,
-    endings: &'a mut Endings,
-    slow_receiver: Option<Slot>,
+/// The parts of the hub that the router works with.
+pub(super) struct ShardDriver<'a> {
+    pub(super) clients: &'a mut Clients,
+    pub(super) services: &'a mut Port,
+    pub(super) remotes: &'a mut Remotes,
+    pub(super) peers: &'a mut Peers,
+    pub(super) operators: &'a mut OperatorPublishes,
+    pub(super) last_words: &'a mut LastWords,
+    pub(super) slow_receiver: Option<Slot>,
 }
 
 impl ShardDriver<'_> {
@@ -150,18 +96,19 @@ impl Driver for ShardDriver<'_> {
                 self.slow_receiver = self.clients.deliver_live(tenant, view, owned, places);
             }
             Effect::DeliverToMember { tenant, message, place } => {
-                let loading =
-                    Requests { clients: self.clients, services: self.services }.load_for_member(place, message);
+                let loading = blobs::load_for_member(self.clients, self.services, place, message);
                 self.slow_receiver = self.clients.deliver_to_member(tenant, loading.as_ref().unwrap_or(message), place);
             }
             Effect::WaitFor { receiver, publish } => self.clients.wait_for(receiver, publish),
             Effect::Answer { conn, token, outcome } => self.answer(conn, token, outcome),
-            Effect::AnswerOperator(req, outcome) => self.admin.answer_publish(self.clients, req, outcome),
+            Effect::AnswerOperator(req, outcome) => self.operators.answer(self.clients, req, outcome),
             Effect::CloseTakenOver(conn) => self.clients.close(conn, Reason::SESSION_TAKEN_OVER),
             Effect::CloseUnanswered(conn) => self.close_unanswered(conn),
-            Effect::Detach(departure) => self.endings.leave(self.clients, self.services, LastStep::Detach(departure)),
+            Effect::Detach(departure) => {
+                self.last_words.leave(self.clients, self.services, LastStep::Detach(departure))
+            }
             Effect::RangeSettled(token) => self.services.ask().range_settled(token),
-            Effect::InternalDone(conn) => _ = self.endings.word_done(self.clients, self.services, conn),
+            Effect::InternalDone(conn) => self.last_words.word_done(self.clients, self.services, conn),
             Effect::Miss(node, filter) => {
                 let name = filter.map(|(tenant, id)| filter_name(&self.clients.tenants.ctx(tenant).name, id));
                 if !Mutation::HideGaps.is_planted() {
@@ -170,7 +117,7 @@ impl Driver for ShardDriver<'_> {
             }
             Effect::Resume(conn) => self.clients.resumable.push(conn),
             Effect::Ask(req, request) => self.ask(req, request),
-            Effect::ToShard(shard, message) => self.to_peers.push((shard, ShardMessage::Publish(message))),
+            Effect::ToShard(shard, message) => self.peers.queued.push((shard, ShardMessage::Publish(message))),
             Effect::ToNode(node, number, request) => {
                 self.remotes.send_request(self.clients.now, node, number, request, &self.clients.tenants);
                 if let NodeRequest::Forward(forward) = request

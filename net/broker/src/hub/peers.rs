@@ -1,7 +1,6 @@
 //! What the brokers of two shards send each other.
 
-use crate::Broker;
-use crate::publish::{Event, PeerMessage};
+use crate::publish::PeerMessage;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
@@ -39,29 +38,33 @@ impl ShardMessage {
     }
 }
 
-impl Broker {
-    /// Takes a message from another shard.
-    pub fn handle_peer(&mut self, from: ShardId, message: ShardMessage) {
-        self.clients.work += 1;
-        match message {
-            ShardMessage::Service(message) => self.services.ask().receive(self.now, from, message),
-            ShardMessage::Publish(message) => self.route(Event::FromShard(from, message)),
-            ShardMessage::Tenant(tenant) => {
-                if self.clients.tenants.learn(&tenant) {
-                    self.services.ask().set_tenant(tenant);
-                }
-            }
-            ShardMessage::Emptied => self.peers_emptied += 1,
-            ShardMessage::Gap(ended_at) => self.gaps.begin_closing(ended_at),
-            ShardMessage::Clock(node, clock) => self.note_clock(node, clock),
-        }
-        self.run_effects();
+/// The other shards of this node.
+pub(crate) struct Peers {
+    shard: ShardId,
+    shards: u16,
+    /// Messages for them, which the mesh takes once in a turn.
+    pub(crate) queued: Vec<(ShardId, ShardMessage)>,
+    /// How many have sent [`ShardMessage::Emptied`].
+    emptied: u16,
+}
+
+impl Peers {
+    pub(super) const fn new(shard: ShardId, shards: u16) -> Self {
+        Self { shard, shards, queued: Vec::new(), emptied: 0 }
     }
 
     /// Sends a message to every other shard.
     pub(crate) fn broadcast(&mut self, message: impl Fn() -> ShardMessage) {
-        for shard in (0..self.settings.shards).map(ShardId).filter(|&shard| shard != self.shard) {
-            self.to_peers.push((shard, message()));
+        for shard in (0..self.shards).map(ShardId).filter(|&shard| shard != self.shard) {
+            self.queued.push((shard, message()));
         }
+    }
+
+    pub(crate) const fn note_emptied(&mut self) {
+        self.emptied += 1;
+    }
+
+    pub(crate) const fn are_all_empty(&self) -> bool {
+        self.emptied + 1 >= self.shards
     }
 }

@@ -3,8 +3,8 @@
 //! A link is *active* from the first use of its buffers until a flush leaves them empty. A turn looks only at active
 //! links, so its cost does not grow with the cluster.
 
+use crate::clients::tenants::TenantTable;
 use crate::frames::{self, Sent};
-use crate::process::tenants::TenantTable;
 use crate::publish::{Caller, Forward, LinkState, NodeReply, NodeRequest, Target};
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::Nodes;
@@ -121,18 +121,22 @@ impl Remotes {
     pub(crate) fn link_up(&mut self, via: Via, version: LinkVersion) -> bool {
         let version = Some(version);
         match via {
-            Via::To(_) => self.activate(via).map(|link| link.version = version).is_some(),
+            Via::To(_) => {
+                let Some(link) = self.activate(via) else { return false };
+                link.version = version;
+            }
             Via::From(..) => {
                 self.remove(via);
                 self.links.insert(via, Link { version, ..Link::default() });
-                true
             }
         }
+        true
     }
 
     /// Drops what waits for a link.
     pub(crate) fn link_down(&mut self, via: Via) {
-        if self.remove(via) && matches!(via, Via::To(_)) {
+        let has_existed = self.remove(via);
+        if has_existed && matches!(via, Via::To(_)) {
             self.links.insert(via, Link::default());
         }
     }

@@ -1,6 +1,6 @@
 //! The part of the configuration that the broker needs.
 
-use crate::{LargeWindow, StoredMemory};
+use super::counters::{LargeWindow, StoredMemory};
 use bifro_core::client::Transport;
 use bifro_transport::limiter::ConnLimiter;
 use bifro_transport::stage::ListenerStages;

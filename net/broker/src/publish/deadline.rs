@@ -23,7 +23,7 @@ use super::latency::Latency;
 use super::pending::{Ack, Pending, Waiter};
 use super::routing::Scope;
 use super::{Driver, Effect, NodeReply, Router};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::client::Version;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::PortError;

@@ -5,7 +5,7 @@ use super::message::Peer;
 use super::nodes::Open;
 use super::pending::Waiter;
 use super::{Caller, Driver, NodeRequest, Router};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{NodeIdx, ReqId};
 use bifro_core::message::MessageView;

@@ -18,7 +18,7 @@ use super::event::Awaited;
 use super::outbox::Destination;
 use super::pending::{Ack, Waiter};
 use super::{Driver, Effect, NodeReply, Router, ServiceRequest};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::client::Version;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};

@@ -15,7 +15,7 @@
 use super::pending::{Ack, Waiter};
 use super::routing::{Publish, Scope};
 use super::{Driver, Effect, Router};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::ClusterView;

@@ -15,7 +15,7 @@ use super::message::Peer;
 use super::nodes::Open;
 use super::pending::{Pending, Waiter};
 use super::{Caller, Driver, NodeRequest, Router, ServiceRequest};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::delivered::content_of;
 use bifro_core::ids::{RangeIdx, ReqId};
 use bifro_core::inquiry::{Groups, Inquiry};

@@ -12,74 +12,20 @@ use super::departure::Departure;
 use super::fifo::{Place, Waiting};
 use super::pending::Waiter;
 use super::{Driver, Router};
+use crate::process::counters::{LargeWindow, Ticket};
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::Matches;
 use bifro_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The smallest large payload. It takes 13 ms at 10 Mbit/s.
 pub(super) const LARGE_BYTES_MIN: usize = 16 << 10;
-/// The smallest window.
-pub(super) const WINDOW_BYTES_MIN: usize = 128 << 10;
-/// The window grows while answers come within this time. Other clients wait about as long on a full link.
-pub(super) const PROMPT: Duration = Duration::from_millis(250);
 /// After this time, a message probably waits for a node that has failed. It leaves the window.
 pub(super) const COUNTED_FOR: Duration = Duration::from_secs(2);
 /// How often a waiting shard looks whether other shards have made room.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// The window that all shards of a node share. With one for each, sixteen messages would be under way at least.
-///
-/// It is a queue of bytes. A message draws a ticket with its position, and goes when few bytes before it are open.
-#[derive(Debug, Default)]
-pub struct LargeWindow {
-    drawn_bytes: AtomicU64,
-    done_bytes: AtomicU64,
-    /// The size of the window above [`WINDOW_BYTES_MIN`].
-    grown_bytes: AtomicU64,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Ticket {
-    position: u64,
-    bytes: u64,
-}
-
-impl LargeWindow {
-    fn bytes(&self) -> u64 {
-        WINDOW_BYTES_MIN as u64 + self.grown_bytes.load(Relaxed)
-    }
-
-    fn open_bytes_before(&self, position: u64) -> u64 {
-        position.saturating_sub(self.done_bytes.load(Relaxed))
-    }
-
-    fn draw(&self, bytes: u64) -> Ticket {
-        Ticket { position: self.drawn_bytes.fetch_add(bytes, Relaxed), bytes }
-    }
-
-    fn admits(&self, ticket: Ticket) -> bool {
-        self.open_bytes_before(ticket.position) < self.bytes()
-    }
-
-    fn give_back(&self, ticket: Ticket) {
-        self.done_bytes.fetch_add(ticket.bytes, Relaxed);
-    }
-
-    /// The message of a ticket is answered. The window grows only while at least half of it is used.
-    fn finish(&self, ticket: Ticket, took: Duration) {
-        if took > PROMPT {
-            self.grown_bytes.update(Relaxed, Relaxed, |grown| grown.saturating_sub(ticket.bytes));
-        } else if 2 * self.open_bytes_before(self.drawn_bytes.load(Relaxed)) >= self.bytes() {
-            self.grown_bytes.fetch_add(ticket.bytes, Relaxed);
-        }
-        self.give_back(ticket);
-    }
-}
 
 /// What waits for room.
 #[derive(Debug)]

@@ -61,13 +61,11 @@ pub(super) use departure::Departure;
 pub(super) use effect::{Driver, Effect, LinkState, Qos2Publish, ServiceRequest};
 pub(super) use event::Event;
 pub(super) use internal::Principal;
-pub use large::LargeWindow;
 pub use message::PeerMessage;
 pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
 pub(super) use redelivery::HandedBack;
 
-use super::BrokerSettings;
-use crate::cluster::gaps::Routed;
+use crate::process::settings::BrokerSettings;
 use bifro_core::delivered::Delivered;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -76,6 +74,19 @@ use bifro_core::time::{Instant, earlier};
 use by_request::ByRequest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The messages with QoS 1 or 2 that a shard has routed for the whole cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Routed {
+    count: u64,
+    pub(crate) last_at: Instant,
+}
+
+impl Routed {
+    const fn note(&mut self, now: Instant) {
+        (self.count, self.last_at) = (self.count + 1, now);
+    }
+}
 
 /// Routes the publishes of one shard.
 ///

@@ -9,7 +9,7 @@
 use super::exactly_once::Exchange;
 use super::pending::Pending;
 use super::{Driver, Router};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::ids::ReqId;
 use bifro_core::message::QoS;
 use bifro_core::ports::{Origin, StoredPublish};

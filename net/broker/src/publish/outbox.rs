@@ -15,7 +15,7 @@
 use super::by_request::ByRequest;
 use super::routing::Publish;
 use super::{Driver, Router};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::ids::{NodeIdx, PublisherKey, RangeIdx, ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
 use bifro_core::origins::group_id;

@@ -5,7 +5,7 @@ use super::pending::Ack;
 use super::routing::note_missed;
 use super::routing::{Publish, Scope, in_ranges};
 use super::{Driver, Router};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::ids::{NodeIdx, ReqId};
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use super::outbox::Destination;
 use super::pending::{Ack, Waiter};
 use super::shared::MemberOf;
 use super::{Caller, Driver, Forward, Router, Target};
-use crate::Mutation;
+use crate::mutation::Mutation;
 use bifro_core::blob::BLOB_BYTES_MIN;
 use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};

@@ -5,11 +5,11 @@
 //! checked against the new files, and stays. An authentication in progress during the reload may have used the old
 //! files, so its client is checked when it completes.
 
-use crate::broker::completions::{Awaited, Port};
 use crate::clients::Clients;
+use crate::hub::port::{Awaited, Port};
+use crate::process::hooks::RevokedUsers;
 use bifro_core::event::EventKind;
 use bifro_core::ids::{ReqId, Slot};
-use bifro_core::tenant::TenantName;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Expulsion;
 use hashbrown::{HashMap, HashSet};
@@ -17,9 +17,6 @@ use std::sync::Arc;
 
 /// Sessions checked per turn after a reload. Each asks for one permission per subscription.
 const RELOADS_PER_TURN: u32 = 64;
-
-/// Users by tenant.
-pub type RevokedUsers = HashMap<TenantName, HashSet<Box<str>>>;
 
 /// The users that the current scan disconnects.
 #[derive(Debug, Default)]

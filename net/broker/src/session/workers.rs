@@ -1,7 +1,8 @@
 //! Connections with a [`WorkerFilter`]. This module is between their sessions and the shard's supervisor, which
 //! decides what they get and when.
 
-use crate::Broker;
+use crate::clients::Clients;
+use crate::hub::port::Port;
 use crate::hub::senders::append_sender;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, PublisherKey, Slot};
@@ -99,115 +100,138 @@ impl Workers {
         let view = MessageView::new(entry.topic, entry.payload, entry.qos, PublisherKey::NOBODY);
         MessageView { properties, expiry_at, ..view }.to_message()
     }
-}
 
-impl Broker {
-    pub(crate) fn set_job_catalog(&mut self, catalog: Arc<JobCatalog>) {
-        self.services.ask().set_job_catalog(catalog.clone());
-        self.workers.catalog = catalog;
-        self.workers.review_all();
+    pub(crate) fn set_catalog(&mut self, services: &mut Port, catalog: Arc<JobCatalog>) {
+        services.ask().set_job_catalog(catalog.clone());
+        self.catalog = catalog;
+        self.review_all();
     }
 
     /// A session subscribes. Returns false if the filter names a queue, and is refused.
-    pub(crate) fn admit_worker(&mut self, slot: Slot, token: Token, filter: &str, qos: QoS, is_shared: bool) -> bool {
+    pub(crate) fn admit(
+        &mut self,
+        clients: &mut Clients,
+        slot: Slot,
+        token: Token,
+        filter: &str,
+        qos: QoS,
+        is_shared: bool,
+    ) -> bool {
         let Some(worker) = WorkerFilter::parse(filter) else { return true };
-        let is_refused = self.clients.with_session(slot, |session, cx, out| {
+        let is_refused = clients.with_session(slot, |session, cx, out| {
             if session.is_connected() {
-                self.workers.review(slot);
+                self.review(slot);
             }
-            let objection = self.workers.objection(cx.tenant, worker, qos, is_shared);
+            let objection = self.objection(cx.tenant, worker, qos, is_shared);
             objection.is_some_and(|detail| session.refuse_filter(cx, token, detail, out))
         });
         is_refused != Some(true)
     }
 
-    /// A client has connected, and may have resumed the subscription of a worker.
-    pub(crate) fn resume_worker(&mut self, slot: Slot) {
-        let session = self.session(slot).filter(|session| session.is_connected());
+    /// A client has connected, or has authenticated again. It may have the subscription of a worker.
+    pub(crate) fn resume(&mut self, clients: &Clients, slot: Slot) {
+        let session = clients.conns.get(slot).map(|conn| &conn.session).filter(|session| session.is_connected());
         if session.is_some_and(|session| session.subscriptions().any(|(full, _)| WorkerFilter::parse(full).is_some())) {
-            self.workers.review(slot);
+            self.review(slot);
         }
     }
 
     /// Tells the supervisor of changed workers. A new one waits for its SUBACK, which some clients expect before any
     /// job.
     #[inline]
-    pub(crate) fn enrol_workers(&mut self) {
-        if self.workers.changed.is_empty() {
+    pub(crate) fn enrol(&mut self, clients: &mut Clients, services: &mut Port) {
+        if self.changed.is_empty() {
             return;
         }
-        let is_ready = |slot: &Slot| self.clients.conns.get(*slot).is_none_or(|conn| !conn.session.is_subscribing());
-        for slot in Vec::from_iter(self.workers.changed.extract_if(.., is_ready)) {
-            self.set_offers(slot);
+        let is_ready = |slot: &Slot| clients.conns.get(*slot).is_none_or(|conn| !conn.session.is_subscribing());
+        for slot in Vec::from_iter(self.changed.extract_if(.., is_ready)) {
+            self.set_offers(clients, services, slot);
         }
     }
 
-    fn set_offers(&mut self, slot: Slot) {
-        let found = self.clients.with_session(slot, |session, cx, out| {
-            let offers = session.offers(cx, &|worker, qos| self.workers.objection(cx.tenant, worker, qos, false), out);
+    fn set_offers(&self, clients: &mut Clients, services: &mut Port, slot: Slot) {
+        let found = clients.with_session(slot, |session, cx, out| {
+            let offers = session.offers(cx, &|worker, qos| self.objection(cx.tenant, worker, qos, false), out);
             let with_terms = |offer: Offer| {
-                let terms = self.workers.catalog.terms(&cx.tenant.name, &offer.queue)?;
+                let terms = self.catalog.terms(&cx.tenant.name, &offer.queue)?;
                 Some((Offer { window: offer.window.min(terms.window), ..offer }, terms))
             };
             (session.tenant(), offers.into_iter().filter_map(with_terms).collect())
         });
-        if let Some((tenant, offers)) = found.filter(|_| self.workers.candidates.contains(&slot)) {
-            self.services
-                .ask()
-                .with_supervisor(self.now, |supervisor| supervisor.set_offers(self.now, slot, tenant, offers));
+        if let Some((tenant, offers)) = found.filter(|_| self.candidates.contains(&slot)) {
+            let now = clients.now;
+            services.ask().with_supervisor(now, |supervisor| supervisor.set_offers(now, slot, tenant, offers));
         }
     }
 
-    pub(crate) fn send_jobs(&mut self, Handout { conn, queue, first, jobs }: Handout) {
+    pub(crate) fn send_jobs(
+        &mut self,
+        clients: &mut Clients,
+        services: &mut Port,
+        Handout { conn, queue, first, jobs }: Handout,
+    ) {
         let message_of = |(delivery, entry): &(u32, Arc<[u8]>)| {
             let entry = PartitionEntry::read(&mut &**entry).expect("an entry is checked when it reaches a node");
-            self.workers.message_of(self.clocks.agreed(), &entry, *delivery)
+            self.message_of(services.calendar(), &entry, *delivery)
         };
         let messages = Vec::from_iter(jobs.iter().map(message_of));
-        if !self.deliver_jobs(conn, &queue, first, &messages) {
+        let is_delivered = self.deliver_jobs(clients, conn, &queue, first, &messages);
+        if !is_delivered {
             // Otherwise the jobs would come back at once.
-            self.set_offers(conn);
-            self.finish_jobs(conn, (first.0..).map(InboxSeq).take(jobs.len()), Fate::Returned);
+            self.set_offers(clients, services, conn);
+            self.finish_jobs(clients.now, services, conn, (first.0..).map(InboxSeq).take(jobs.len()), Fate::Returned);
         }
     }
 
     /// Returns false if the connection no longer works for the queue.
-    fn deliver_jobs(&mut self, slot: Slot, queue: &str, first: InboxSeq, messages: &[Arc<Message>]) -> bool {
-        self.clients.work += messages.len();
-        self.clients.with_session(slot, |session, cx, out| {
-            let objection = |worker: WorkerFilter<'_>, qos| self.workers.objection(cx.tenant, worker, qos, false);
+    fn deliver_jobs(
+        &self,
+        clients: &mut Clients,
+        slot: Slot,
+        queue: &str,
+        first: InboxSeq,
+        messages: &[Arc<Message>],
+    ) -> bool {
+        clients.work += messages.len();
+        clients.with_session(slot, |session, cx, out| {
+            let objection = |worker: WorkerFilter<'_>, qos| self.objection(cx.tenant, worker, qos, false);
             session.deliver_work(cx, queue, &objection, first, messages, out)
         }) == Some(true)
     }
 
     /// The deliveries with these tickets have ended.
     #[inline]
-    pub(crate) fn finish_jobs(&mut self, slot: Slot, tickets: impl Iterator<Item = InboxSeq>, fate: Fate) {
-        if self.workers.candidates.contains(&slot) {
-            self.services
-                .ask()
-                .with_supervisor(self.now, |supervisor| supervisor.finish(self.now, slot, tickets, fate));
+    pub(crate) fn finish_jobs(
+        &self,
+        now: Instant,
+        services: &mut Port,
+        slot: Slot,
+        tickets: impl Iterator<Item = InboxSeq>,
+        fate: Fate,
+    ) {
+        if self.candidates.contains(&slot) {
+            services.ask().with_supervisor(now, |supervisor| supervisor.finish(now, slot, tickets, fate));
         }
     }
 
-    /// Disconnects a worker that hangs, so that it does not handle jobs after another one has.
-    pub(crate) fn dismiss_worker(&mut self, slot: Slot) {
-        let detail = "the worker has not acknowledged its jobs within the queue's ack_timeout_s: \
-                      if it is only slow, lower jobs_per_worker";
-        let event = Event::of(EventKind::ByServer, None, detail);
-        self.clients.with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
-    }
-
-    pub(crate) fn remove_worker(&mut self, slot: Slot, closed: Closed) {
-        if self.workers.candidates.remove(&slot) {
-            self.workers.changed.remove(&slot);
+    pub(crate) fn remove(&mut self, now: Instant, services: &mut Port, slot: Slot, closed: Closed) {
+        if self.candidates.remove(&slot) {
+            self.changed.remove(&slot);
             let own_reasons = [Reason::SERVER_SHUTTING_DOWN, Reason::USE_ANOTHER_SERVER, Reason::SERVER_BUSY];
             let departure = match closed {
                 Closed::Server(reason) if own_reasons.contains(&reason) => Departure::SentAway,
                 Closed::ByClient => Departure::Orderly,
                 _ => Departure::Abrupt,
             };
-            self.services.ask().with_supervisor(self.now, |supervisor| supervisor.close(self.now, slot, departure));
+            services.ask().with_supervisor(now, |supervisor| supervisor.close(now, slot, departure));
         }
     }
+}
+
+/// Disconnects a worker that hangs, so that it does not handle jobs after another one has.
+pub(crate) fn dismiss(clients: &mut Clients, slot: Slot) {
+    let detail = "the worker has not acknowledged its jobs within the queue's ack_timeout_s: \
+                      if it is only slow, lower jobs_per_worker";
+    let event = Event::of(EventKind::ByServer, None, detail);
+    clients.with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
 }

@@ -2,15 +2,17 @@
 //!
 //! A turn handles input from each source up to a budget ([`TURN_WORK`]) and leaves the rest, in order, for the next
 //! turn. Newly received bytes come first, then bytes that have [waited](shares), then messages from other shards.
+//! [`uplinks`] drives the links to other nodes, and [`opening`] decides when the listeners open.
 
 pub(crate) mod opening;
 mod shares;
 pub(crate) mod uplinks;
 
+use crate::broker::commands::Command;
+use crate::broker::{Broker, BrokerParts};
 use crate::clients::conn::RingOp;
-use crate::shard::opening::{Gate, Opening};
-use crate::shard::uplinks::Uplinks;
-use crate::{Broker, BrokerParts, BrokerSettings, Command, ShardMessage};
+use crate::hub::peers::ShardMessage;
+use crate::process::settings::BrokerSettings;
 use bifro_core::event::{Event, EventKind, Setting, Unauthenticated};
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::pause::{PauseDetector, Reading};
@@ -21,6 +23,7 @@ use bifro_transport::mesh::{Inlet, MeshEnd};
 use bifro_transport::ring::{ACCEPTS_MANY, Event as RingEvent, Ring};
 use bifro_transport::stage::proxy::ProxyError;
 use futures_lite::future::BoxedLocal;
+use opening::{Gate, Opening};
 use shares::{BULK_WORK, Shares};
 use std::collections::VecDeque;
 use std::io;
@@ -28,6 +31,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
+use uplinks::Uplinks;
 
 /// Messages taken from the mesh at a time. The remaining backlog shows the sender that this shard is behind.
 const MESH_CHUNK: usize = 64;
@@ -217,7 +221,7 @@ impl Shard {
         self.open_when_recovered();
         let has_stopped = self.broker.continue_shutdown();
         self.finish_turn();
-        let metrics = &self.broker.metrics;
+        let metrics = self.broker.metrics();
         metrics.turns.add(u64::from(worked));
         metrics.mesh_overflow.set(self.mesh.overflow_len() as u64);
         metrics.ring_enters.set(self.ring.counters().enters);
@@ -257,7 +261,7 @@ impl Shard {
     fn end_reset_newcomers(&mut self) {
         for event in &self.ring_events {
             if let RingEvent::Closed { slot, error: Some(_) } = *event
-                && self.broker.clients.conns.get(slot).is_some_and(|conn| !conn.admitted)
+                && self.broker.hub.clients.conns.get(slot).is_some_and(|conn| !conn.admitted)
             {
                 self.broker.handle_broken(slot);
             }
@@ -297,7 +301,7 @@ impl Shard {
         // Reserve a part of the budget for the bulk queue, so that it does not starve.
         let most = if self.shares.bulk.is_empty() { TURN_WORK } else { TURN_WORK - BULK_WORK };
         let mut ends = 0;
-        while self.broker.clients.work < most {
+        while self.broker.work() < most {
             while ends < ENDS_PER_TURN
                 && let Some((slot, is_broken)) = self.ended.pop_front()
             {
@@ -328,11 +332,11 @@ impl Shard {
 
     /// Handles messages from other shards. Returns true if there were any.
     fn handle_peers(&mut self) -> bool {
-        let own = self.broker.clients.work;
+        let own = self.broker.work();
         let mut handled = 0;
         // Other shards get half as much work as the local connections, however busy those are.
-        while self.broker.clients.work < own + TURN_WORK / 2
-            && (handled < PEER_MESSAGES || self.broker.clients.work < own + own / 2)
+        while self.broker.work() < own + TURN_WORK / 2
+            && (handled < PEER_MESSAGES || self.broker.work() < own + own / 2)
         {
             if self.from_peers.is_empty() {
                 self.mesh.drain(MESH_CHUNK, &mut self.peer_scratch);
@@ -389,27 +393,31 @@ impl Shard {
     }
 
     fn accept(&mut self, listener: u16, fd: OwnedFd, peer: Option<SocketAddr>) {
-        self.broker.clients.work += ACCEPT_WORK;
+        self.broker.hub.clients.work += ACCEPT_WORK;
         if self.broker.is_shutting_down() {
             // Accepted just before the listeners closed. The shutdown would miss this connection, so drop it.
             return;
         }
-        let settings = &self.broker.settings.listeners[usize::from(listener)];
+        let settings = &self.broker.hub.clients.settings.listeners[usize::from(listener)];
         let proxy = settings.stages.proxy.as_ref();
         // Behind a proxy the client's address is known only later.
         let address = peer.filter(|_| proxy.is_none()).map(|peer| peer.ip());
         let admitted = match proxy.is_some_and(|proxy| proxy.refuses(peer.map(|peer| peer.ip()))) {
             true => Err((ProxyError::Untrusted.to_string(), &Setting::Listener("proxy_trusted"))),
             false => {
-                let admitted = settings.limiter.admit(address, self.broker.now);
+                let admitted = settings.limiter.admit(address, self.broker.now());
                 admitted.map_err(|refusal| (refusal.to_string(), refusal.setting()))
             }
         };
         match admitted {
             Err((why, setting)) => {
-                self.broker.metrics.connections_refused.add(1);
+                self.broker.metrics().connections_refused.add(1);
                 let event = Event::of(EventKind::ConnectionRefused, None, why).because_of(setting);
-                self.broker.clients.report(event.by(Unauthenticated { peer, listener, ..Unauthenticated::default() }));
+                self.broker.hub.clients.report(event.by(Unauthenticated {
+                    peer,
+                    listener,
+                    ..Unauthenticated::default()
+                }));
             }
             Ok(permit) => {
                 let slot = self.ring.add(fd);
@@ -422,7 +430,7 @@ impl Shard {
 
     /// Pauses the listener once connections use up their share of descriptors. New clients wait in its backlog.
     fn keep_reserve(&mut self, listener: u16) {
-        let BrokerSettings { shards, listeners, .. } = &*self.broker.settings;
+        let BrokerSettings { shards, listeners, .. } = &*self.broker.hub.clients.settings;
         let settings = &listeners[usize::from(listener)];
         let descriptors = settings.limiter.descriptors();
         // The reserve covers only small batches. Many TLS handshakes in one turn would delay the connected clients.
@@ -438,8 +446,8 @@ impl Shard {
     fn wait_to_accept(&mut self, listener: u16, why: String) {
         let detail = why + ": clients wait. Raise the limit (systemd LimitNOFILE, Docker --ulimit nofile, ulimit -n)";
         let event = Event::of(EventKind::ListenerPaused, None, detail);
-        self.broker.clients.report(event.by(Unauthenticated { listener, ..Unauthenticated::default() }));
-        self.accept_retries.push((self.broker.now + ACCEPT_BACK_OFF, listener));
+        self.broker.hub.clients.report(event.by(Unauthenticated { listener, ..Unauthenticated::default() }));
+        self.accept_retries.push((self.broker.now() + ACCEPT_BACK_OFF, listener));
     }
 
     /// Starts listening once every shard has recovered its stored state. Until then clients wait in the listeners'
@@ -458,7 +466,7 @@ impl Shard {
 
     /// Resumes paused listeners after their back-off.
     fn retry_accepts(&mut self) {
-        let (now, ring, listeners) = (self.broker.now, &mut self.ring, &self.broker.settings.listeners);
+        let (now, ring, listeners) = (self.broker.now(), &mut self.ring, &self.broker.hub.clients.settings.listeners);
         self.accept_retries.retain_mut(|(at, listener)| {
             if *at > now {
                 return true;
@@ -481,9 +489,9 @@ impl Shard {
             let next = earlier(self.broker.next_deadline(), accept);
             let next = earlier(next, self.uplinks.as_ref().and_then(Uplinks::next_timeout));
             let most = if self.opening.is_open() { HEARTBEAT } else { RECOVERY_POLL };
-            let delay = next.map_or(most, |at| at.since(self.broker.now).min(most));
-            self.broker.metrics.parks.add(1);
-            self.pauses.sleep_until(self.broker.now + delay);
+            let delay = next.map_or(most, |at| at.since(self.broker.now()).min(most));
+            self.broker.metrics().parks.add(1);
+            self.pauses.sleep_until(self.broker.now() + delay);
             self.ring.park(Some(delay)).await?;
         }
         self.mesh.unpark();

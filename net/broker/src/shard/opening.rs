@@ -1,6 +1,6 @@
 //! When a shard that starts accepts clients: after all shards have recovered.
 
-use crate::Broker;
+use crate::broker::Broker;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -6,10 +6,10 @@
 //! Large input waits in the *bulk queue*. There it also waits while a shard or node that its connection has just sent
 //! to is behind, because all connections share the way there. Small input, such as an acknowledgement, never does.
 
+use super::uplinks::Uplinks;
 use super::{Shard, TURN_WORK};
-use crate::Broker;
+use crate::broker::Broker;
 use crate::clients::conn::PauseReasons;
-use crate::shard::uplinks::Uplinks;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::lanes::Lanes;
 use bifro_transport::mesh::{ShardBits, bit_of};
@@ -76,7 +76,7 @@ impl Shares {
 
 impl Shard {
     pub(super) fn received(&mut self, slot: Slot, buffer: BufferId, len: u32, work_max: usize) {
-        let (turn, clients) = (self.turn, &mut self.broker.clients);
+        let (turn, clients) = (self.turn, &mut self.broker.hub.clients);
         let Some(conn) = clients.conns.get_mut(slot) else { return self.ring.recycle(buffer) };
         let (tenant, is_admitted) = (clients.tenants.ctx(conn.session.tenant()).idx, conn.admitted);
         let activity = conn.activity.to_mut();
@@ -85,7 +85,7 @@ impl Shard {
         }
         activity.turn_bytes = activity.turn_bytes.saturating_add(len);
         let input = Input { slot, tenant, buffer, len, handled: 0 };
-        let is_over_share = activity.turn_bytes as usize > self.broker.settings.turn_bytes_per_conn;
+        let is_over_share = activity.turn_bytes as usize > clients.settings.turn_bytes_per_conn;
         if activity.postponed > 0 || is_over_share {
             self.postpone(input, is_over_share);
         } else if is_admitted && clients.outboxes.traffic.is_shared() {
@@ -96,11 +96,11 @@ impl Shard {
     }
 
     fn serve_within_share(&mut self, input: Input) {
-        let (tenant, before) = (input.tenant, self.broker.clients.work);
+        let (tenant, before) = (input.tenant, self.broker.work());
         let left = TENANT_WORK.saturating_sub(*self.shares.work_of(tenant, self.turn));
         let rest =
             if left == 0 || self.shares.small.has(tenant) { Some(input) } else { self.serve(input, before + left) };
-        *self.shares.work_of(tenant, self.turn) += self.broker.clients.work - before;
+        *self.shares.work_of(tenant, self.turn) += self.broker.work() - before;
         if let Some(rest) = rest {
             let is_large = rest.len - rest.handled >= SLICE_BYTES;
             self.postpone(rest, is_large);
@@ -110,7 +110,7 @@ impl Shard {
     /// All waiting input of a connection is in one lane, so that it keeps its order.
     fn postpone(&mut self, mut input: Input, is_large: bool) {
         let slot = input.slot;
-        let Some(conn) = self.broker.clients.conns.get_mut(slot) else { return self.ring.recycle(input.buffer) };
+        let Some(conn) = self.broker.hub.clients.conns.get_mut(slot) else { return self.ring.recycle(input.buffer) };
         let activity = conn.activity.to_mut();
         if activity.postponed == 0 {
             (activity.is_bulk, activity.lane) = (is_large, input.tenant);
@@ -120,24 +120,24 @@ impl Shard {
         self.shares.queue(activity.is_bulk).push(input.tenant, input);
         // A pause costs system calls, and most clients send nothing more before they get an answer.
         if activity.is_bulk || activity.postponed > 1 {
-            self.broker.clients.pause(slot, PauseReasons::TURN);
+            self.broker.hub.clients.pause(slot, PauseReasons::TURN);
         }
     }
 
     /// Passes a buffer to the broker. Returns it if the turn has done `work_max` work before its end.
     pub(super) fn serve(&mut self, mut input: Input, work_max: usize) -> Option<Input> {
         loop {
-            let is_costly = self.broker.clients.tenants.ctx(input.tenant).quota.match_steps() > 0;
+            let is_costly = self.broker.hub.clients.tenants.ctx(input.tenant).quota.match_steps() > 0;
             let end = input.len.min(input.handled + if is_costly { COSTLY_SLICE_BYTES } else { SLICE_BYTES });
             let slice = &self.ring.buffer(&input.buffer, end)[input.handled as usize..];
-            self.broker.clients.work += slice.len() / BYTES_PER_WORK + 1;
+            self.broker.hub.clients.work += slice.len() / BYTES_PER_WORK + 1;
             self.broker.receive(input.slot, slice);
             input.handled = end;
             if end == input.len {
                 self.ring.recycle(input.buffer);
                 return None;
             }
-            if self.broker.clients.work >= work_max {
+            if self.broker.work() >= work_max {
                 return Some(input);
             }
         }
@@ -152,25 +152,25 @@ impl Shard {
         }
         self.shares.awaited = self.mesh.behind();
         let is_node_behind = self.uplinks.as_ref().is_some_and(Uplinks::is_node_behind);
-        let nodes = if is_node_behind || self.broker.are_blobs_behind() { NODES } else { 0 };
+        let nodes = if is_node_behind || self.broker.hub.are_blobs_behind() { NODES } else { 0 };
         self.serve_queue(true, self.shares.awaited | nodes, BULK_WORK) || has_served
     }
 
     /// Passes over the connections that send to those who are `behind`. Returns true if a buffer was served.
     fn serve_queue(&mut self, is_bulk: bool, behind: ShardBits, work: usize) -> bool {
-        let (start, mut left) = (self.broker.clients.work, Vec::new());
-        while self.broker.clients.work < start + work
+        let (start, mut left) = (self.broker.work(), Vec::new());
+        while self.broker.work() < start + work
             && let Some(input) = self.shares.queue(is_bulk).pop()
         {
             let slot = input.slot;
-            if self.broker.clients.conns.get(slot).is_some_and(|conn| conn.activity.sends_to & behind != 0) {
+            if self.broker.hub.clients.conns.get(slot).is_some_and(|conn| conn.activity.sends_to & behind != 0) {
                 left.push(input);
                 continue;
             }
             let (rest, sends_to) = self.serve_and_watch(input, start + work);
             let is_finished = rest.is_none();
             left.extend(rest);
-            let Some(conn) = self.broker.clients.conns.get_mut(slot) else { continue };
+            let Some(conn) = self.broker.hub.clients.conns.get_mut(slot) else { continue };
             let activity = conn.activity.to_mut();
             activity.postponed -= u32::from(is_finished);
             // A part of a large message sends nothing.
@@ -178,24 +178,24 @@ impl Shard {
                 activity.sends_to = sends_to;
             }
             if activity.postponed == 0 {
-                self.broker.clients.unpause(slot, PauseReasons::TURN);
+                self.broker.hub.clients.unpause(slot, PauseReasons::TURN);
                 self.broker.end_if_drained(slot);
             }
         }
         left.into_iter().rev().for_each(|input| self.shares.queue(is_bulk).put_back(input.tenant, input));
-        self.broker.clients.work > start
+        self.broker.work() > start
     }
 
     /// As [`Self::serve`]. Also returns where the input has sent messages. Those that wait may go anywhere.
     fn serve_and_watch(&mut self, input: Input, work_max: usize) -> (Option<Input>, ShardBits) {
-        let levels = |of: &Broker| (of.router.queued_bytes(), of.remotes.request_bytes());
-        let (sent, (queued, requested)) = (self.broker.to_peers.len(), levels(&self.broker));
+        let levels = |of: &Broker| (of.hub.router.queued_bytes(), of.hub.remotes.request_bytes());
+        let (sent, (queued, requested)) = (self.broker.hub.peers.queued.len(), levels(&self.broker));
         let rest = self.serve(input, work_max);
         let beyond = match levels(&self.broker) {
             (now, _) if now > queued => ShardBits::MAX,
             (_, now) if now > requested => NODES,
             _ => 0,
         };
-        (rest, self.broker.to_peers[sent..].iter().fold(beyond, |bits, (to, _)| bits | bit_of(*to)))
+        (rest, self.broker.hub.peers.queued[sent..].iter().fold(beyond, |bits, (to, _)| bits | bit_of(*to)))
     }
 }

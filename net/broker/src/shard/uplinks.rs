@@ -6,8 +6,8 @@
 //! What arrives waits in one queue for its share of a turn. Only [`Lane::Urgent`] is handled at once, so that
 //! heartbeats, votes and leases are on time however long that queue is.
 
-use crate::Broker;
-use crate::shard::TURN_WORK;
+use super::TURN_WORK;
+use crate::broker::Broker;
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
@@ -116,17 +116,17 @@ impl<T: Transport> Uplinks<T> {
 
     /// Adopts the broker's view of which nodes are alive. Call it after each command.
     pub fn follow_nodes(&mut self, broker: &mut Broker) {
-        if Arc::ptr_eq(&self.nodes, &broker.nodes) {
+        if Arc::ptr_eq(&self.nodes, &broker.cluster.nodes) {
             return;
         }
-        let nodes = broker.nodes.clone();
+        let nodes = broker.cluster.nodes.clone();
         self.nodes = nodes.clone();
         self.links.set_nodes(&nodes.others);
         let gone = self.carriers.keys().copied().filter(|via| nodes.get(via.node()).is_none());
         for via in gone.collect::<Vec<_>>() {
             self.close_path(via, "this node considers the other node dead", broker);
         }
-        let (links, now) = (&mut self.links, broker.now);
+        let (links, now) = (&mut self.links, broker.now());
         self.dials.retain(|&node, dial| {
             let is_alive = nodes.get(node).is_some();
             if let (false, Some(link)) = (is_alive, dial.link) {
@@ -142,25 +142,25 @@ impl<T: Transport> Uplinks<T> {
 
     /// Passes what has arrived to the broker, and dials missing links. Returns true if there was anything to do.
     pub fn turn(&mut self, broker: &mut Broker) -> bool {
-        let is_due = self.next_timeout().is_some_and(|at| at <= broker.now);
+        let is_due = self.next_timeout().is_some_and(|at| at <= broker.now());
         if !is_due && !self.has_more() {
             return false;
         }
         self.is_readable = false;
         self.links.hold(self.arrived_bytes > ARRIVED_BYTES);
-        self.links.read(broker.now, &mut self.events);
+        self.links.read(broker.now(), &mut self.events);
         let mut events = std::mem::take(&mut self.events);
         events.drain(..).for_each(|event| self.admit(event, broker));
         self.events = events;
         // Other nodes get half as much work as local clients had, and at least half a turn.
-        let work_max = broker.clients.work + TURN_WORK.max(broker.clients.work) / 2;
-        while broker.clients.work < work_max
+        let work_max = broker.work() + TURN_WORK.max(broker.work()) / 2;
+        while broker.work() < work_max
             && let Some(event) = self.arrived.pop_front()
         {
             self.handle(event, broker, work_max);
         }
-        if self.dials_due_at.is_some_and(|at| at <= broker.now) {
-            self.dial(broker.now);
+        if self.dials_due_at.is_some_and(|at| at <= broker.now()) {
+            self.dial(broker.now());
             self.dials_due_at = self.next_dial();
         }
         true
@@ -168,18 +168,18 @@ impl<T: Transport> Uplinks<T> {
 
     /// Hands what this turn has for other nodes to the links.
     pub fn flush(&mut self, broker: &mut Broker) {
-        let now = broker.now;
-        broker.remotes.flush(|via, lane, bytes| {
+        let now = broker.now();
+        broker.hub.remotes.flush(|via, lane, bytes| {
             self.carriers.get(&via).is_some_and(|&link| self.links.send_run(link, lane, bytes).is_ok())
         });
         self.links.transmit(now);
         let counters = self.links.counters();
-        broker.metrics.link_sent_bytes.set(counters.bytes_sent);
-        broker.metrics.link_received_bytes.set(counters.bytes_received);
-        broker.metrics.link_sent_datagrams.set(counters.datagrams_sent);
-        broker.metrics.link_sent_datagram_bytes.set(counters.datagram_bytes_sent);
-        broker.metrics.link_forwarded_bytes.set(counters.bytes_forwarded);
-        broker.metrics.links_relayed.set(counters.shards_relayed);
+        broker.metrics().link_sent_bytes.set(counters.bytes_sent);
+        broker.metrics().link_received_bytes.set(counters.bytes_received);
+        broker.metrics().link_sent_datagrams.set(counters.datagrams_sent);
+        broker.metrics().link_sent_datagram_bytes.set(counters.datagram_bytes_sent);
+        broker.metrics().link_forwarded_bytes.set(counters.bytes_forwarded);
+        broker.metrics().links_relayed.set(counters.shards_relayed);
     }
 
     /// Queues an event, or handles it if it is urgent. Nothing overtakes the beginning of its own link.
@@ -199,7 +199,7 @@ impl<T: Transport> Uplinks<T> {
             LinkEvent::Up { link, peer, dialled: false, version } => match self.nodes.find(peer.node, peer.nonce) {
                 Some(node) => self.open(link, Via::From(node.idx, peer.shard), version, broker),
                 // The peer will dial again, and by then membership should know it.
-                None => self.links.close(broker.now, link, UNKNOWN_NODE),
+                None => self.links.close(broker.now(), link, UNKNOWN_NODE),
             },
             LinkEvent::Messages { link, lane, mut run } => {
                 self.arrived_bytes -= run.len();
@@ -255,7 +255,7 @@ impl<T: Transport> Uplinks<T> {
     fn dialled(&mut self, link: LinkId, peer: &Hello, version: LinkVersion, broker: &mut Broker) {
         let dial = self.dials.iter_mut().find(|(_, dial)| dial.link == Some(link));
         let Some((&idx, dial)) = dial else {
-            return self.links.close(broker.now, link, "the link is no longer needed");
+            return self.links.close(broker.now(), link, "the link is no longer needed");
         };
         let expected = self.nodes.get(idx).is_some_and(|node| (node.id, node.nonce) == (peer.node, peer.nonce));
         if expected {
@@ -288,7 +288,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     fn close_link(&mut self, link: LinkId, reason: &str, broker: &mut Broker) {
-        self.links.close(broker.now, link, reason);
+        self.links.close(broker.now(), link, reason);
         self.link_ended(link, broker);
     }
 
@@ -300,7 +300,7 @@ impl<T: Transport> Uplinks<T> {
         }
         if let Some((_, dial)) = self.dials.iter_mut().find(|(_, dial)| dial.link == Some(link)) {
             dial.link = None;
-            dial.at = broker.now + dial.delay;
+            dial.at = broker.now() + dial.delay;
             self.dials_due_at = earlier(self.dials_due_at, Some(dial.at));
             dial.delay = (dial.delay * 2).min(REDIAL_MAX);
         }

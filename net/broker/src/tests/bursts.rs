@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::clients::burst::BURST_SUBSCRIBERS_MIN;
+use crate::session::subscriptions::continue_leaving;
 
 /// Enough subscribers of `t/#` on shard 0 for bursts, of both kinds of packets.
 fn crowd(node: &mut Node) -> Vec<Who> {
@@ -90,10 +91,11 @@ fn all_subscribers_may_leave_in_a_flood() {
     node.publish(publisher, "t/a", b"1", None);
     node.pump(publisher);
     // In tests a turn removes few subscriptions. A real one removes all of these.
-    crowd.iter().for_each(|_| node.brokers[0].requests().continue_leaving());
+    let hub = &mut node.brokers[0].hub;
+    crowd.iter().for_each(|_| continue_leaving(&mut hub.clients, &mut hub.services));
     node.settle();
     assert!(crowd.iter().all(|&who| !node.is_open(who)));
-    assert_eq!(node.brokers[0].clients.fanout().subscriptions(), 0);
+    assert_eq!(node.brokers[0].hub.clients.fanout().subscriptions(), 0);
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn dates_follow_a_pause_of_less_than_a_second() {
     let mut node = Node::new(Setup::default());
     for (ahead_us, followed_us) in [(200_000, 0), (700_000, 700_000)] {
         node.set_clock(Calendar::ahead_by(ahead_us));
-        assert_eq!(node.brokers[0].clocks.agreed().ahead_us(), followed_us);
+        assert_eq!(node.brokers[0].hub.services.calendar().ahead_us(), followed_us);
     }
 }
 
@@ -65,7 +65,8 @@ fn agreed(cluster: &mut Cluster, clocks: &[i64]) -> Vec<Vec<i64>> {
         node.set_clock(ahead(secs));
     }
     cluster.settle();
-    let of = |node: &Node| node.brokers.iter().map(|broker| broker.clocks.agreed().ahead_us() / 1_000_000).collect();
+    let of =
+        |node: &Node| node.brokers.iter().map(|broker| broker.hub.services.calendar().ahead_us() / 1_000_000).collect();
     cluster.nodes.iter().map(of).collect()
 }
 
@@ -90,7 +91,7 @@ fn only_shard_0_goes_on_asking_and_all_shards_learn_of_a_step() {
     agreed(&mut cluster, &[0, 0, 0]);
     let asks = |broker: &mut Broker| {
         broker.set_clock(ahead(0));
-        broker.remotes.has_requests()
+        broker.hub.remotes.has_requests()
     };
     assert_eq!(Vec::from_iter(cluster.nodes[2].brokers.iter_mut().map(asks)), [true, false, false]);
     cluster.settle();
@@ -102,7 +103,7 @@ fn of_two_clocks_the_earlier_decides_what_has_expired() {
     let mut cluster = Cluster::new(2);
     agreed(&mut cluster, &[0, 7200]);
     for broker in cluster.nodes.iter().flat_map(|node| &node.brokers) {
-        assert_eq!(broker.clocks.agreed(), Calendar::between(0, 7_200_000_000));
+        assert_eq!(broker.hub.services.calendar(), Calendar::between(0, 7_200_000_000));
     }
 }
 

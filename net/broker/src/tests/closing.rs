@@ -9,10 +9,10 @@ use bifro_transport::stage::websocket::WsConfig;
 
 fn leaves_nothing(node: &Node) {
     for broker in &node.brokers {
-        assert_eq!(broker.clients.conns.len(), 0);
-        assert!(broker.services.requests.is_empty(), "{:?}", broker.services.requests);
-        assert_eq!(broker.clients.fanout().subscriptions(), 0);
-        assert_eq!(broker.metrics.sessions.read(), 0);
+        assert_eq!(broker.hub.clients.conns.len(), 0);
+        assert!(broker.hub.services.requests.is_empty(), "{:?}", broker.hub.services.requests);
+        assert_eq!(broker.hub.clients.fanout().subscriptions(), 0);
+        assert_eq!(broker.metrics().sessions.read(), 0);
     }
     assert_eq!(node.limiter.open(), 0);
 }
@@ -83,7 +83,7 @@ fn many_connections_that_want_one_client_id_and_give_up_leave_no_request() {
         node.settle();
         assert!(!node.is_open(waiting));
     }
-    assert!(node.brokers[1].services.requests.is_empty(), "{:?}", node.brokers[1].services.requests);
+    assert!(node.brokers[1].hub.services.requests.is_empty(), "{:?}", node.brokers[1].hub.services.requests);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_login_waits_in_its_queue_beyond_the_connect_deadline_but_not_for_ever() {
         client
     });
     node.advance(Duration::from_secs(305));
-    let req = *node.brokers[0].services.requests.keys().min().expect("both wait");
+    let req = *node.brokers[0].hub.services.requests.keys().min().expect("both wait");
     node.command(|| Command::Auth { req, outcome: AuthOutcome::Granted(Box::default()) });
     node.advance(Duration::from_secs(10));
     assert_eq!(node.hear(served), ["CONNACK 0x00 SUCCESS"]);

@@ -71,7 +71,7 @@ fn unsubscribing_before_the_route_is_in_place_leaves_no_request_unanswered() {
             node.settle();
             assert_eq!(node.hear(client), ["SUBACK 100 [0]", "UNSUBACK 101 [0]"], "{filter}");
         }
-        assert!(node.brokers.iter().all(|broker| broker.services.requests.is_empty()));
+        assert!(node.brokers.iter().all(|broker| broker.hub.services.requests.is_empty()));
     });
 }
 
@@ -135,11 +135,11 @@ fn revoked_users_have_to_go_and_may_come_back_at_once() {
     for client in clients {
         assert_eq!(node.hear(client), ["DISCONNECT 0x87 NOT_AUTHORIZED"]);
     }
-    let mut asked: Vec<_> = node.brokers[0].services.requests.keys().copied().collect();
+    let mut asked: Vec<_> = node.brokers[0].hub.services.requests.keys().copied().collect();
     asked.sort_unstable();
     for (req, user) in asked.into_iter().zip(["", "somebody else"]) {
         let grant = Grant { user: user.into(), ..Grant::default() };
-        node.brokers[0].handle_auth(req, AuthOutcome::Granted(Box::new(grant)));
+        node.brokers[0].handle_command(Command::Auth { req, outcome: AuthOutcome::Granted(Box::new(grant)) });
     }
     node.settle();
     let heard: Vec<_> = waiting.iter().map(|who| node.hear(*who)[0].clone()).collect();
@@ -153,7 +153,7 @@ fn a_connection_that_has_fallen_idle_keeps_no_activity() {
     let mut node = Node::new(Setup::default());
     let (publisher, subscriber) = (node.client(0, "p"), node.client_with(0, Version::V311, "s", &[], 600));
     let active = |node: &Node| {
-        let conns = &node.brokers[0].clients.conns;
+        let conns = &node.brokers[0].hub.clients.conns;
         [publisher, subscriber].map(|who| conns.get(node.peers[who].slot).expect("open").activity.is_allocated())
     };
     assert_eq!(active(&node), [false; 2]);
@@ -233,6 +233,6 @@ fn pubacks_in_one_read_count_in_any_order_and_what_follows_them_is_handled() {
     node.settle();
     assert_eq!(node.hear(client), ["PINGRESP"]);
     assert_eq!(node.metrics(0).packets_received.read() - before, 5);
-    let conn = node.brokers[0].clients.conns.get(node.peers[client].slot).expect("open");
+    let conn = node.brokers[0].hub.clients.conns.get(node.peers[client].slot).expect("open");
     assert!(!conn.session.awaits_acknowledgement());
 }

@@ -42,7 +42,7 @@ fn qos_1_waits_for_the_wire_and_is_lost_nowhere() {
         node.settle();
         assert_eq!(node.hear(publisher).len(), 1, "taken over into the session's queue");
     }
-    assert!(node.brokers[0].clients.conns.get(node.peers[slow].slot).expect("open").session.queued_bytes() > 0);
+    assert!(node.brokers[0].hub.clients.conns.get(node.peers[slow].slot).expect("open").session.queued_bytes() > 0);
     node.peers[slow].stalled = false;
     node.settle();
     assert_eq!(node.hear(slow).len(), 50);
@@ -80,7 +80,7 @@ fn publishers_pause_while_the_budget_is_used_up_and_their_silence_is_forgiven() 
         node.publish(publisher, "t", &[b'x'; 8 * KIB], Some(sent));
         node.settle();
     }
-    assert_eq!(node.brokers[0].clients.starved.len(), 1);
+    assert_eq!(node.brokers[0].hub.clients.starved.len(), 1);
     for _ in 0..5 {
         node.advance(Duration::from_secs(1));
         node.send(publisher, &Packet::PingReq);
@@ -182,7 +182,7 @@ fn a_client_with_many_subscriptions_leaves_in_steps() {
     // Two in each turn of a test.
     assert!((2_500..2_510).contains(&turns), "{turns} turns for 5,000 subscriptions");
     node.settle();
-    assert_eq!(node.brokers[0].clients.fanout().subscriptions(), 1);
+    assert_eq!(node.brokers[0].hub.clients.fanout().subscriptions(), 1);
     node.publish(other, "a/7", b"x", None);
     node.settle();
     assert_eq!(node.hear(other).len(), 1, "who stays is found");
@@ -200,6 +200,7 @@ fn bandwidth_limits_pause_a_connection_and_always_let_it_go_on() {
         node.settle();
         // Bytes that were on their way when the pause began arrive when its time is over, and before its timer.
         let due = node.brokers[0]
+            .hub
             .clients
             .conns
             .get(node.peers[client].slot)
@@ -217,9 +218,9 @@ fn bandwidth_limits_pause_a_connection_and_always_let_it_go_on() {
     let published = node.hear(client).iter().filter(|line| line.starts_with("PUBLISH")).count();
     assert_eq!(published, 20);
     assert!(
-        node.brokers[0].clients.wheel.len() < 20,
+        node.brokers[0].hub.clients.wheel.len() < 20,
         "{} calls of the wheel for one connection",
-        node.brokers[0].clients.wheel.len()
+        node.brokers[0].hub.clients.wheel.len()
     );
 }
 
@@ -250,7 +251,7 @@ fn a_turn_counts_what_it_delivers_so_that_it_can_be_bounded() {
     for (is_qos1, expected) in [(true, 3 + 10 * 50), (false, 50 + 9 * 12)] {
         (1..=10).for_each(|n| node.publish(publisher, "t", b"x", is_qos1.then_some(n)));
         node.turn(0);
-        assert_eq!(node.brokers[0].clients.work, expected);
+        assert_eq!(node.brokers[0].work(), expected);
     }
 }
 
@@ -308,8 +309,15 @@ fn what_is_too_large_is_passed_over_as_it_comes_and_kept_nowhere() {
         for part in parts {
             node.peers[client].unread.push_back(part.to_vec());
             node.turn(0);
-            let held =
-                node.brokers[0].clients.conns.get(node.peers[client].slot).expect("open").activity.partial.capacity();
+            let held = node.brokers[0]
+                .hub
+                .clients
+                .conns
+                .get(node.peers[client].slot)
+                .expect("open")
+                .activity
+                .partial
+                .capacity();
             assert!(held <= 2 * 4_096, "{held} bytes are kept");
         }
         node.settle();

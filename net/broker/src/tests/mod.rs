@@ -222,7 +222,7 @@ impl Node {
     }
 
     fn metrics(&self, shard: usize) -> &ShardMetrics {
-        &self.brokers[shard].metrics
+        self.brokers[shard].metrics()
     }
 
     /// One turn of a shard. True if there was anything to do.
@@ -249,7 +249,7 @@ impl Node {
         self.brokers[shard].flush_ahead();
         self.has_stopped[shard] = self.brokers[shard].continue_shutdown();
         self.brokers[shard].end_turn(0);
-        for (to, message) in std::mem::take(&mut self.brokers[shard].to_peers) {
+        for (to, message) in std::mem::take(&mut self.brokers[shard].hub.peers.queued) {
             worked = true;
             self.lanes.entry((shard, to.index())).or_default().push_back(message);
         }

@@ -113,7 +113,7 @@ impl Cluster {
     fn collect(&mut self) {
         for (node, of) in self.nodes.iter_mut().enumerate() {
             for (shard, broker) in of.brokers.iter_mut().enumerate() {
-                broker.remotes.flush(|via, _, batch| {
+                broker.hub.remotes.flush(|via, _, batch| {
                     let (to, end, there) = match via {
                         Via::To(to) => {
                             let to = usize::from(to.0) - 1;
@@ -214,7 +214,7 @@ fn messages_that_differ_by_their_payload_alone_come_in_order_however_little_a_tu
         let (mut at, mut turns, broker) = (0, 0, &mut cluster.nodes[node].brokers[shard.index()]);
         while at < batch.len() {
             turns += 1;
-            at += broker.receive_batch(via, &batch[at..], broker.clients.work + most).expect("well formed");
+            at += broker.receive_batch(via, &batch[at..], broker.work() + most).expect("well formed");
         }
         assert_eq!(turns, turns_expected, "{topic} {most}");
         cluster.is_held = false;
@@ -348,7 +348,7 @@ fn a_message_for_a_member_that_has_just_left_goes_to_one_on_another_node() {
     let heard = cluster.nodes[0].hear(here).len();
     assert!(late < 16, "some were offered to the other node");
     assert_eq!(late + heard, 16, "all of them came here in the end");
-    assert!(cluster.nodes[0].brokers[0].services.requests.is_empty());
+    assert!(cluster.nodes[0].brokers[0].hub.services.requests.is_empty());
 }
 
 /// [MQTT-3.1.4-2] [MQTT5-3.1.4-3]
@@ -397,10 +397,10 @@ fn a_batch_is_taken_as_far_as_the_turn_has_work_left() {
     let mut turns = 0;
     while at < batch.len() {
         let broker = &mut node.brokers[shard.index()];
-        let most = broker.clients.work + 20;
+        let most = broker.work() + 20;
         at += broker.receive_batch(via, &batch[at..], most).expect("well formed");
         turns += 1;
-        assert!(broker.clients.work <= most + 1);
+        assert!(broker.work() <= most + 1);
         node.settle();
     }
     assert!(turns >= 5, "{turns}");

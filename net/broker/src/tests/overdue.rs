@@ -100,7 +100,7 @@ fn what_is_refused_is_told_no_sooner_and_holds_nobody_up_who_leaves_before() {
         if leaves {
             node.end(publisher);
             node.settle();
-            assert!(node.brokers[0].services.requests.is_empty(), "its inbox is left, and its client id given up");
+            assert!(node.brokers[0].hub.services.requests.is_empty(), "its inbox is left, and its client id given up");
         }
         node.advance(Duration::from_secs(2));
         assert_eq!(node.peers[publisher].end, Some(End::Closed));

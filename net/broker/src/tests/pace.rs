@@ -47,7 +47,7 @@ fn publish(node: &mut Node, publisher: Who, ids: std::ops::RangeInclusive<u16>) 
 
 #[track_caller]
 fn assert_idle(node: &Node) {
-    assert!(node.brokers.iter().all(|broker| broker.clients.slow.is_idle() && broker.is_idle()));
+    assert!(node.brokers.iter().all(|broker| broker.hub.clients.slow.is_idle() && broker.is_idle()));
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn a_client_that_has_caught_up_is_idle_again() {
     node.advance(10 * SECOND);
     node.peers[subscriber].stalled = false;
     node.advance(4 * SECOND);
-    let clients = &node.brokers[0].clients;
+    let clients = &node.brokers[0].hub.clients;
     assert!(!clients.conns.get(node.peers[subscriber].slot).expect("it is open").activity.is_allocated());
     assert_eq!(clients.wheel.len(), 0);
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use bifro_core::ids::{ConnRef, NodeIdx};
+use bifro_core::ports::Completion;
 
 #[derive(Debug)]
 struct Behind;
@@ -23,13 +24,14 @@ fn a_session_reattaches_only_with_the_current_rights_however_long_that_takes() {
     node.reload(Behind);
     node.settle();
     let broker = &mut node.brokers[0];
-    let slot =
-        (0..broker.clients.conns.bound()).find_map(|place| broker.clients.conns.at(place)).expect("it is connected");
-    broker.handle_inbox_moved(ConnRef { node: NodeIdx(0), shard: ShardId(0), slot });
-    broker.now = broker.now + Duration::from_secs(60);
+    let slot = (0..broker.hub.clients.conns.bound())
+        .find_map(|place| broker.hub.clients.conns.at(place))
+        .expect("it is connected");
+    broker.handle_completion(Completion::InboxMoved { conn: ConnRef { node: NodeIdx(0), shard: ShardId(0), slot } });
+    broker.set_now(broker.now() + Duration::from_secs(60));
     broker.continue_catching_up();
-    assert!(broker.stale.is_polling());
-    broker.clients.authorizer = Arc::new(Except(""));
+    assert!(broker.cluster.stale.is_polling());
+    broker.hub.clients.authorizer = Arc::new(Except(""));
     broker.continue_catching_up();
-    assert!(!broker.stale.is_polling());
+    assert!(!broker.cluster.stale.is_polling());
 }

@@ -46,7 +46,7 @@ fn a_client_that_leaves_with_publishes_under_way_leaves_nothing_in_the_table() {
     node.settle();
     node.advance(Duration::from_secs(6));
     assert!(node.brokers[0].is_idle());
-    assert!(node.brokers.iter().all(|broker| broker.services.requests.is_empty()));
+    assert!(node.brokers.iter().all(|broker| broker.hub.services.requests.is_empty()));
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_tenants_settings_after_a_reload_are_not_undone_by_a_peer_that_met_it_before
     let reload = Arc::new(Reload { authorizer: Arc::new(Except("")), tenants, revoked: Arc::default() });
     node.command(|| Command::Reload(reload.clone()));
     node.brokers[1].handle_peer(ShardId(0), ShardMessage::Tenant(old.clone()));
-    assert_eq!(node.brokers[1].clients.tenants.ctx(old.idx).settings.topic_levels_max, 3);
+    assert_eq!(node.brokers[1].hub.clients.tenants.ctx(old.idx).settings.topic_levels_max, 3);
 }
 
 /// Shard 0 is starting, and has found a will that an earlier process left.

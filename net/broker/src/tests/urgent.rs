@@ -2,6 +2,7 @@
 
 use super::nodes::{Cluster, idx};
 use super::*;
+use crate::hub::Hub;
 use crate::shard::TURN_WORK;
 use crate::{Uplinks, frames};
 use bifro_core::ports::{RemoteSend, Via};
@@ -65,7 +66,7 @@ impl bifro_transport::links::Transport for Script {
 fn renewal(cluster: &mut Cluster) -> (Lane, Bytes) {
     cluster.nodes[1].advance(ROUTE_LEASE_RENEWAL);
     let mut found = None;
-    cluster.nodes[1].brokers[0].remotes.flush(|via, lane, batch| {
+    cluster.nodes[1].brokers[0].hub.remotes.flush(|via, lane, batch| {
         if matches!(via, Via::From(..)) {
             found = Some((lane, batch.clone()));
         }
@@ -83,13 +84,13 @@ fn turn_with(cluster: &mut Cluster, batches: Vec<(Lane, Bytes)>) -> Uplinks<Scri
     uplinks.follow_nodes(broker);
     for events in [Vec::new(), vec![up], batches.collect()] {
         *uplinks.transport_mut() = Script { events, ..Script::default() };
-        broker.begin_turn(broker.now);
+        broker.begin_turn(broker.now());
         uplinks.turn(broker);
         uplinks.flush(broker);
         uplinks.validate();
     }
     // A lease is granted at the beginning of the turn after its request.
-    broker.begin_turn(broker.now);
+    broker.begin_turn(broker.now());
     uplinks.flush(broker);
     uplinks
 }
@@ -123,8 +124,8 @@ fn the_urgent_lane_carries_only_messages_of_the_services() {
 fn a_bulk_message_arrives_in_parts_on_its_own_lane() {
     let mut cluster = Cluster::new(2);
     let (_, request) = renewal(&mut cluster);
-    let Broker { remotes, clients, now, .. } = &mut cluster.nodes[1].brokers[0];
-    let frame = frames::next(&mut &request[..], *now, &mut frames::Last::of(&[]));
+    let Hub { remotes, clients, .. } = &mut cluster.nodes[1].brokers[0].hub;
+    let frame = frames::next(&mut &request[..], clients.now, &mut frames::Last::of(&[]));
     let Some(frames::Frame::Service { bytes, .. }) = frame else { panic!("{frame:?}") };
     let (via, bytes) = (Via::From(idx(0), ShardId(0)), bytes.to_vec());
     let send = RemoteSend { via, tenant: None, bytes, lane: Lane::Bulk };

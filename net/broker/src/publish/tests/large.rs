@@ -1,8 +1,9 @@
 //! Large messages that are no blobs.
 
-use super::super::large::{COUNTED_FOR, LARGE_BYTES_MIN, LargeMessages, POLL_INTERVAL, PROMPT, WINDOW_BYTES_MIN};
+use super::super::large::{COUNTED_FOR, LARGE_BYTES_MIN, LargeMessages, POLL_INTERVAL};
 use super::ranges::{HERE, NOBODY};
 use super::*;
+use crate::process::counters::{PROMPT, WINDOW_BYTES_MIN};
 use bifro_core::ids::ConnRef;
 use bifro_core::ports::DetachState;
 

@@ -1,0 +1,52 @@
+//! Passes the messages of an inbox to its connected session, and the session's QoS 2 steps to the inbox.
+
+use crate::clients::Clients;
+use crate::hub::blobs;
+use crate::hub::port::{Awaited, Port};
+use bifro_core::ids::{InboxSeq, Slot};
+use bifro_core::ports::{InboxMessage, Origin};
+use bifro_mqtt::packet::PacketId;
+use bifro_mqtt::reason::Reason;
+
+#[inline(always)]
+pub(crate) fn deliver(clients: &mut Clients, services: &mut Port, slot: Slot, mut messages: Vec<InboxMessage>) {
+    messages.iter_mut().for_each(|queued| blobs::load_queued_blob(clients, services, slot, queued));
+    clients.work += messages.len();
+    clients.with_session(slot, |session, cx, out| session.handle_inbox(cx, messages, out));
+}
+
+pub(crate) fn handle_backlog(clients: &mut Clients, slot: Slot, begins_at: InboxSeq) {
+    clients.with_session(slot, |session, cx, out| session.handle_backlog(cx, begins_at, out));
+}
+
+pub(crate) fn handle_lost(clients: &mut Clients, slot: Slot) {
+    clients.metrics.inboxes_lost.add(1);
+    clients.close(slot, Reason::SERVER_BUSY);
+}
+
+/// The client has sent PUBREC.
+pub(crate) fn hold(clients: &Clients, services: &mut Port, slot: Slot, seq: InboxSeq, packet_id: PacketId) {
+    let req = services.expect(Awaited::Held(slot, packet_id));
+    services.with_inbox(clients, slot, |services, now, owner| services.hold(now, req, owner, seq));
+}
+
+/// The client has sent PUBREL.
+pub(crate) fn release(clients: &Clients, services: &mut Port, slot: Slot, packet_id: PacketId) {
+    let inbox = clients.conns.get(slot).and_then(|conn| conn.session.inbox());
+    let (inbox, epoch) = inbox.expect("only a durable inbox stores packet identifiers");
+    let req = services.expect(Awaited::Released(slot, packet_id));
+    services.ask().release(clients.now, req, Origin::new(inbox, epoch, packet_id.get(), 0));
+}
+
+/// The step of [`hold`] or [`release`] is durable.
+pub(crate) fn handle_stored(clients: &mut Clients, step: &Awaited) {
+    match *step {
+        Awaited::Held(slot, packet_id) => {
+            clients.with_session(slot, |session, cx, out| session.handle_held(cx, packet_id, out));
+        }
+        Awaited::Released(slot, packet_id) => {
+            clients.with_session(slot, |session, _, out| session.handle_released(packet_id, out));
+        }
+        _ => {}
+    }
+}
