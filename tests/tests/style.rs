@@ -338,6 +338,25 @@ fn the_control_plane_serves_no_http() {
     assert_none(&servers.map(str::to_owned).collect::<Vec<_>>(), "requests and responses belong in cmd/src/api");
 }
 
+/// The table on the crate's page is the rule. A re-export, or `super` up to the root, would hide an import.
+#[test]
+fn the_modules_of_the_broker_use_only_those_below_them() {
+    let page = std::fs::read_to_string(root().join("net/broker/src/lib.rs")).expect("a library");
+    let modules: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("//! | `")?.split('`').next()).collect();
+    let mut found = Vec::new();
+    for source in rust_files().iter().filter(|source| !is_test_file(&source.path)) {
+        let Some(path) = source.path.strip_prefix("net/broker/src/").filter(|path| *path != "lib.rs") else { continue };
+        let at = modules.iter().position(|module| path.split(['/', '.']).next() == Some(module));
+        let below = &modules[at.unwrap_or_else(|| panic!("the table in lib.rs lacks the module of {path}"))..];
+        let to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
+        found.extend(lines_where(source, 0..test_lines_begin(source), |line| {
+            let mut used = line.split("crate::").skip(1).filter_map(|rest| rest.split([':', ';']).next());
+            used.any(|name| !below.contains(&name)) || line.contains(&to_root)
+        }));
+    }
+    assert_none(&found, "name a module at or below this one, as crate::MODULE");
+}
+
 #[test]
 fn protocol_machines_do_no_io() {
     let mut found = Vec::new();
