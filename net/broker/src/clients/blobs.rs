@@ -54,7 +54,8 @@ impl Clients {
         let handle = known
             .filter(|known| known.is_pending() || known.bytes().is_some())
             .unwrap_or_else(|| Blob::pending(blob.id()));
-        if self.blobs.handles.insert(key, Arc::downgrade(&handle)).is_none() {
+        let before = self.blobs.handles.insert(key, Arc::downgrade(&handle));
+        if before.is_none() {
             self.blobs.charged.push_back((key, tenant));
             self.budget.recount(tenant, &mut 0, blob.id().bytes.into());
         }

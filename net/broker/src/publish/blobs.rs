@@ -48,7 +48,11 @@ impl PayloadWaits {
 
     /// Returns false, and does nothing, unless an earlier retained message of the publisher is deferred.
     pub(super) fn defer(&mut self, place: Place, client: &Client) -> bool {
-        self.first_deferred(place.publisher()).is_some() && self.deferred.insert(place, client.clone()).is_none()
+        if self.first_deferred(place.publisher()).is_none() {
+            return false;
+        }
+        let before = self.deferred.insert(place, client.clone());
+        before.is_none()
     }
 }
 
@@ -99,7 +103,9 @@ impl Router {
         let place = self.push_to_fifo(publish, scope, retain_for.is_some(), driver);
         self.fifos.message_at(place).expect("it was just put there").awaits_payload = true;
         self.payload_waits.places.insert(place, wait);
-        self.payload_waits.deferred.extend(retain_for.map(|client| (place, client.clone())));
+        if let Some(client) = retain_for {
+            self.payload_waits.deferred.insert(place, client.clone());
+        }
         place
     }
 

@@ -17,7 +17,8 @@ impl Router {
     pub(super) fn note_delivery(&mut self, origin: Option<&Origin>, view: &MessageView<'_>) -> bool {
         let Some(origin) = origin else { return true };
         let is_new = self.delivered.take(origin, view.topic, view.payload);
-        self.metrics.delivered_dropped.add(self.delivered.take_dropped());
+        let dropped = self.delivered.take_dropped();
+        self.metrics.delivered_dropped.add(dropped);
         is_new || Mutation::DeliverRepetitions.is_planted()
     }
 

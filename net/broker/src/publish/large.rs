@@ -142,7 +142,9 @@ impl Router {
                 return;
             }
             // The message has waited with a ticket, and needs it no more.
-            self.large.ticket.take().into_iter().for_each(|unused| self.large.window.give_back(unused));
+            if let Some(unused) = self.large.ticket.take() {
+                self.large.window.give_back(unused);
+            }
             match self.large.turns.pop_front().expect("it was just there") {
                 Turn::Message(place) => {
                     if let Some(ticket) = ticket {
@@ -152,8 +154,8 @@ impl Router {
                     self.end_wait(place, driver);
                 }
                 Turn::Departure(departure) => {
-                    let receipt = Receipt::Detach(departure.conn.slot);
-                    self.large.under_way.extend(ticket.map(|ticket| (receipt, (driver.now(), ticket))));
+                    let ticket = ticket.expect("a departure always needs room");
+                    self.large.under_way.insert(Receipt::Detach(departure.conn.slot), (driver.now(), ticket));
                     self.departures.begin(departure, driver);
                 }
             }

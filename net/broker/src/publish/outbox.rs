@@ -134,9 +134,9 @@ impl Router {
     /// Puts a message into an outbox, as one more part of its publish.
     #[cold]
     pub(super) fn enqueue(&mut self, publish: &mut Publish<'_>, to: Destination, driver: &mut impl Driver) {
-        if let Some(id) = self.make_pending(&mut publish.ack, driver)
-            && self.outboxes.insert(driver.now(), to, id, publish.tenant, publish.message())
-        {
+        let Some(id) = self.make_pending(&mut publish.ack, driver) else { return };
+        let is_new = self.outboxes.insert(driver.now(), to, id, publish.tenant, publish.message());
+        if is_new {
             self.add_parts(id, 1);
         }
     }

@@ -84,7 +84,8 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         let place = self.push_to_fifo(publish, scope, true, driver);
-        if !self.payload_waits.defer(place, client) {
+        let is_deferred = self.payload_waits.defer(place, client);
+        if !is_deferred {
             self.begin_retaining(place, client, driver);
         }
     }

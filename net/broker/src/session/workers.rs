@@ -42,7 +42,9 @@ pub(crate) struct Workers {
 impl Workers {
     /// A connection has ended a subscription.
     pub(crate) fn review_if_known(&mut self, slot: Slot) {
-        self.changed.extend(self.candidates.get(&slot));
+        if self.candidates.contains(&slot) {
+            self.changed.insert(slot);
+        }
     }
 
     fn review(&mut self, slot: Slot) {
