@@ -27,8 +27,8 @@ use bifro_core::time::Instant;
 use bifro_core::timing::INBOX_ORPHANED_MAX;
 use bifro_mqtt::reason::Reason;
 use bifro_services::RangeServices;
+use hashbrown::HashMap;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Persistent sessions stay connected for as long without their leader. A longer grace extends both.
@@ -58,13 +58,13 @@ struct Awaited {
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
     peers: LiteMap<NodeIdx, Peer>,
-    awaited: BTreeMap<NodeIdx, Awaited>,
+    awaited: LiteMap<NodeIdx, Awaited>,
     /// The last report of each shard, by its own clock. A repetition is ignored, because clocks drift apart.
     reported: LiteMap<(NodeIdx, ShardId), Instant>,
     /// Connections that are not younger than this have a gap.
     ended_at: Instant,
     /// The same for the subscribers of single filters, by their names.
-    filters: BTreeMap<u64, Instant>,
+    filters: HashMap<u64, Instant>,
     /// Subscriptions that are not granted yet have a gap too, because it goes on.
     is_open: bool,
     /// The next connection to check.
@@ -131,10 +131,10 @@ impl Gaps {
         }
         let is_minority = is_minority_with(nodes.others.len());
         let mut assumed = None;
+        if is_minority {
+            self.awaited.iter_mut().for_each(|(_, awaited)| awaited.absent_at = Some(now));
+        }
         self.awaited.retain(|node, awaited| {
-            if is_minority {
-                awaited.absent_at = Some(now);
-            }
             // A report comes before the routes, so a peer that is synced owes none.
             if nodes.get(*node).is_some() {
                 return cluster.unsynced.contains(node);

@@ -14,7 +14,7 @@ use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, PublisherKey, ReqId};
 use bifro_core::ports::PortError;
 use bifro_core::time::Instant;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How often the deadlines of the waiting messages are extended. The blob service gives up on silent nodes itself.
@@ -181,7 +181,9 @@ impl Router {
     #[inline(never)]
     fn note_payload_progress(&mut self, driver: &mut impl Driver) {
         self.payload_waits.report_at = driver.now() + PROGRESS_INTERVAL;
-        let publishers = BTreeSet::from_iter(self.payload_waits.places.keys().map(|place| place.publisher()));
+        // Places are sorted by publisher.
+        let mut publishers = Vec::from_iter(self.payload_waits.places.keys().map(|place| place.publisher()));
+        publishers.dedup();
         let waiting = Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.fifos.publishes_of(publisher)));
         waiting.into_iter().for_each(|id| self.note_progress(id, driver));
     }

@@ -30,7 +30,6 @@ use bifro_core::ports::PortError;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::RESENT_REFUSAL_WAIT_MAX;
 use hashbrown::{HashMap, HashSet};
-use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -50,7 +49,7 @@ pub(super) struct Deadlines {
     /// When connections may be closed next.
     close_at: Instant,
     /// Publishes that are past their deadline, and whose clients cannot be told yet.
-    untold: BTreeSet<ReqId>,
+    untold: Vec<ReqId>,
     /// When that is tried again.
     tell_at: Instant,
     /// The connections that have had a failed publish. Those of MQTT 3 clients wait here for their deadline.
@@ -112,7 +111,9 @@ impl Router {
         let now = driver.now();
         if !self.deadlines.untold.is_empty() && self.deadlines.tell_at <= now {
             self.deadlines.tell_at = now + UNTOLD_INTERVAL;
-            std::mem::take(&mut self.deadlines.untold).into_iter().for_each(|id| self.handle_deadline(id, driver));
+            let mut untold = std::mem::take(&mut self.deadlines.untold);
+            bifro_core::sort::ascending(&mut untold);
+            untold.into_iter().for_each(|id| self.handle_deadline(id, driver));
         }
         while let Some((_, id)) =
             self.deadlines.queue.pop_front_if(|(at, id)| *at <= now || !self.pending.contains_key(id))
@@ -152,7 +153,7 @@ impl Router {
                 self.deadlines.refused.entry(conn).or_default();
                 self.expire(id, driver);
             }
-            Some(Version::V5) => _ = self.deadlines.untold.insert(id),
+            Some(Version::V5) => self.deadlines.untold.push(id),
             Some(_)
                 if *failed == Some(PortError::QuotaExceeded)
                     && now.since(*since) < RESENT_REFUSAL_WAIT_MAX

@@ -16,7 +16,8 @@ use crate::process::counters::{LargeWindow, Ticket};
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::Matches;
 use bifro_core::time::Instant;
-use std::collections::{BTreeMap, VecDeque};
+use hashbrown::HashMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ pub(super) enum Turn {
 }
 
 /// What shows that the other nodes have it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Receipt {
     /// This pending entry has all its answers.
     Answers(ReqId),
@@ -48,7 +49,7 @@ pub(super) enum Receipt {
 pub(super) struct LargeMessages {
     window: Arc<LargeWindow>,
     /// Since when each is in the window.
-    under_way: BTreeMap<Receipt, (Instant, Ticket)>,
+    under_way: HashMap<Receipt, (Instant, Ticket)>,
     /// The next message of each publisher that waits. It may also hold messages that were withdrawn.
     pub(super) turns: VecDeque<Turn>,
     /// The ticket of the first of them.
@@ -61,7 +62,7 @@ pub(super) struct LargeMessages {
 impl LargeMessages {
     pub(super) fn new(window: Arc<LargeWindow>) -> Self {
         let (poll_at, expire_at) = Default::default();
-        Self { window, under_way: BTreeMap::new(), turns: VecDeque::new(), ticket: None, poll_at, expire_at }
+        Self { window, under_way: HashMap::new(), turns: VecDeque::new(), ticket: None, poll_at, expire_at }
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
@@ -90,7 +91,7 @@ impl LargeMessages {
     #[inline]
     pub(super) fn expire(&mut self, now: Instant) {
         if !self.under_way.is_empty() && self.expire_at <= now {
-            let overdue = self.under_way.extract_if(.., |_, (since, _)| now.since(*since) >= COUNTED_FOR);
+            let overdue = self.under_way.extract_if(|_, (since, _)| now.since(*since) >= COUNTED_FOR);
             overdue.for_each(|(_, (since, ticket))| self.window.finish(ticket, now.since(since)));
             self.expire_at = self.under_way.values().map(|(since, _)| *since).min().unwrap_or(now) + COUNTED_FOR;
         }

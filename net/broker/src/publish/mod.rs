@@ -72,7 +72,7 @@ use bifro_core::metrics::ShardMetrics;
 use bifro_core::rng::Prng;
 use bifro_core::time::{Instant, earlier};
 use by_request::ByRequest;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::sync::Arc;
 
 /// The messages with QoS 1 or 2 that a shard has routed for the whole cluster.
@@ -121,7 +121,7 @@ pub(super) struct Router {
     /// Open requests to the services.
     requests: ByRequest<event::Awaited>,
     /// Open requests to each other live node.
-    nodes: BTreeMap<NodeIdx, nodes::Node>,
+    nodes: LiteMap<NodeIdx, nodes::Node>,
     routed: Routed,
     /// Answers for each shard, gathered during the turn.
     answers: Vec<shards::Answers>,
@@ -151,7 +151,7 @@ impl Router {
             departures: departure::Departures::default(),
             delivered: Delivered::default(),
             requests: ByRequest::default(),
-            nodes: BTreeMap::new(),
+            nodes: LiteMap::new(),
             routed: Routed::default(),
         }
     }

@@ -25,7 +25,6 @@ use bifro_core::settings::FanOut;
 use bifro_core::time::Instant;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 /// Bytes of the longest topic or filter, and roughly of all properties.
@@ -89,7 +88,7 @@ pub(super) struct Node {
     /// Requests without a reply, by number. A retry gets a new number.
     open: HashMap<u64, Open>,
     /// Publishes that wait for a slow receiver there, by the same number.
-    behind: BTreeMap<u64, PublishRef>,
+    behind: HashMap<u64, PublishRef>,
     /// The one request whose time is being measured, and when it was sent.
     timed: Option<(u64, Instant)>,
 }
@@ -338,7 +337,11 @@ impl Router {
     }
 
     pub(super) fn set_nodes(&mut self, nodes: &Nodes, driver: &mut impl Driver) {
-        let dead: Vec<_> = self.nodes.extract_if(.., |node, _| nodes.get(*node).is_none()).collect();
+        let mut dead = Vec::new();
+        for node in self.live_nodes().into_iter().filter(|node| nodes.get(*node).is_none()) {
+            let state = self.nodes.remove(&node).expect("it was just listed");
+            dead.push((node, state));
+        }
         for node in &nodes.others {
             self.nodes.entry(node.idx).or_default().nonce = node.nonce;
         }
@@ -394,7 +397,9 @@ impl Router {
     /// Stops waiting for a node.
     fn abandon(&mut self, node: NodeIdx, state: Node, refusal: ForwardError, driver: &mut impl Driver) {
         self.fail_requests(node, state.open.into_iter().collect(), refusal, driver);
-        state.behind.into_values().for_each(|publish| self.caught_up(publish, driver));
+        let mut behind = Vec::from_iter(state.behind);
+        bifro_core::sort::by_key(&mut behind, |(number, _)| *number);
+        behind.into_iter().for_each(|(_, publish)| self.caught_up(publish, driver));
     }
 
     /// Fails requests in the order in which they were sent.

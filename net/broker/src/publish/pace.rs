@@ -115,7 +115,9 @@ impl Router {
     /// The shard is about to stop, so internal publishes wait for no slow receiver any more.
     pub(super) fn release_internals(&mut self, driver: &mut impl Driver) {
         self.redeliveries.is_shutting_down = true;
-        BTreeSet::from_iter(self.internals.keys().copied()).into_iter().for_each(|id| self.release(id, driver));
+        let mut ids = Vec::from_iter(self.internals.keys().copied());
+        bifro_core::sort::ascending(&mut ids);
+        ids.into_iter().for_each(|id| self.release(id, driver));
     }
 
     /// Releases all answers for one client.

@@ -16,7 +16,7 @@ use bifro_mqtt::reason::Reason;
 use bifro_mqtt::sender;
 use bifro_mqtt::session::{Closed, Token};
 use bifro_mqtt::topic::{WorkerFilter, filter_covers};
-use std::collections::BTreeSet;
+use hashbrown::HashSet;
 use std::fmt::{Display, Write};
 use std::sync::Arc;
 
@@ -31,9 +31,9 @@ const JOB_PROPERTIES: [&str; 5] = [ID, sender::TIME, sender::CLIENT_ID, sender::
 pub(crate) struct Workers {
     catalog: Arc<JobCatalog>,
     /// The connections that have had such a subscription. There may be no such queue.
-    candidates: BTreeSet<Slot>,
+    candidates: HashSet<Slot>,
     /// Those whose offers the supervisor may not know yet.
-    changed: BTreeSet<Slot>,
+    changed: HashSet<Slot>,
     // Buffers for the properties of a job.
     properties: Vec<u8>,
     text: String,
@@ -146,7 +146,9 @@ impl Workers {
             return;
         }
         let is_ready = |slot: &Slot| clients.conns.get(*slot).is_none_or(|conn| !conn.session.is_subscribing());
-        for slot in Vec::from_iter(self.changed.extract_if(.., is_ready)) {
+        let mut ready = Vec::from_iter(self.changed.extract_if(is_ready));
+        bifro_core::sort::ascending(&mut ready);
+        for slot in ready {
             self.set_offers(clients, services, slot);
         }
     }
