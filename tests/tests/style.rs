@@ -49,25 +49,29 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("cmd/api-types", "core mqtt"),
     ("cmd/config", "access api-types connect core events mqtt transport"),
     ("cmd/connect", "api-types core decode mqtt"),
-    ("cmd/control", "access api-types broker cluster config connect core events health mqtt store swim transport"),
+    (
+        "cmd/control",
+        "access api-types broker cluster config connect core events health mqtt protocols store swim transport",
+    ),
     ("cmd/ctl", "access api-types config connect core decode events machine mqtt store transport"),
     ("cmd/decode", ""),
     ("cmd/events", "access api-types broker core decode mqtt transport"),
     ("cmd/machine", "config core store transport"),
     ("cmd/manuals", ""),
-    ("cmd/access", "api-types broker connect core mqtt transport"),
+    ("cmd/protocols", "api-types core"),
+    ("cmd/access", "api-types broker connect core mqtt protocols transport"),
     ("bench", "core manuals mqtt"),
     ("bench/limit", "core mqtt transport"),
     ("bench/tools", "core genesis mqtt raft store tests transport"),
     ("tests", "core mqtt"),
-    ("tests/sim", "broker core genesis health mqtt raft services store swim transport"),
+    ("tests/sim", "api-types broker core genesis health mqtt protocols raft services store swim transport"),
     ("tests/torture", "core raft range services store"),
     (".", "config core ctl events machine manuals node"),
 ];
 
 /// Crates with their modules, the lowest first. Each may use only those before it.
 const MODULES: &[(&str, &str)] = &[
-    ("cmd/access/src/", "turns auth disk journal acl directory accounts revocations"),
+    ("cmd/access/src/", "turns auth disk journal acl store directory accounts revocations"),
     (
         "cmd/control/src/",
         "cells policies local calls records keys queues messages clients tenants rights history streams webhooks files \
@@ -78,8 +82,16 @@ const MODULES: &[(&str, &str)] = &[
 ];
 
 /// Crates below the sans-IO line.
-const PURE: [&str; 7] =
-    ["core", "core/mqtt", "cluster/swim", "cluster/health", "cluster/genesis", "store/raft", "store/range"];
+const PURE: [&str; 8] = [
+    "core",
+    "core/mqtt",
+    "cluster/swim",
+    "cluster/health",
+    "cluster/genesis",
+    "store/raft",
+    "store/range",
+    "cmd/protocols",
+];
 
 /// Reports every finding at once.
 #[track_caller]

@@ -9,6 +9,7 @@
 //! | [`revocations`] | whether the login of a stored session still holds |
 //! | [`accounts`] | users, their rules, and the usage of tenants, which all nodes share |
 //! | [`directory`] | the other records that all nodes share: bans, keys, plans, settings of tenants |
+//! | [`store`] | the records of either kind, in memory and in a journal |
 //! | [`acl`] | access rules |
 //! | [`journal`] | a file of records that survives a power cut, and notices damage |
 //! | [`disk`] | replaces, rereads and sets aside files of the data directory |
@@ -23,6 +24,7 @@ pub mod directory;
 pub mod disk;
 pub mod journal;
 pub mod revocations;
+pub mod store;
 pub mod turns;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

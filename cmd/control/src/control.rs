@@ -20,7 +20,7 @@ use crate::messages;
 use crate::policies::Policies;
 use crate::queues::status::Status;
 use crate::queues::{self, Queues};
-use crate::records::{self, RecordStore, accounts, replication};
+use crate::records::{self, RecordStore, freshness};
 use crate::rights;
 use crate::rights::refresh::Reviews;
 use crate::rights::users::Users;
@@ -244,9 +244,8 @@ impl Control {
             self.streams.start().await;
             self.store.enforcer.start().await;
             files::start(&self.files).await;
-            replication::start(&self.store).await;
+            freshness::start(&self.store).await;
             identity_provider::end_outdated_sign_ins(&self.api_keys).await;
-            accounts::start(&self.store).await;
             quotas::start(&self.quotas).await;
             queues::start(&self.queues).await?;
             backlogs::start(&self.backlogs).await;
@@ -414,5 +413,26 @@ mod tests {
             let answer = ask(request).await;
             assert!(answer.starts_with(r#"{"Err":"#) && answer.contains(expected), "{request}: {answer}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_previous_release_writes_and_fetches_records() {
+        let handler = assembled().1.call_handler(Handle::current());
+        let ask = async |request: String| {
+            let (answer, answered) = tokio::sync::oneshot::channel();
+            handler(request.into(), answer);
+            String::from_utf8(answered.await.expect("every request is answered")).expect("JSON")
+        };
+        let record = r#"{"key":"copy","version":[5,7],"value":3,"forget_at":null}"#;
+        let digest = bifro_core::ids::keyed_hash(5, &[&7_u64.to_le_bytes(), b"copy"]);
+        let fetch = |digest| format!("fetch_records\n{{\"digest\":{digest},\"from\":\"\"}}");
+        assert_eq!(ask(format!("merge_records\n{{\"records\":[{record}]}}")).await, r#"{"Ok":null}"#);
+        assert_eq!(ask(fetch(0)).await, format!(r#"{{"Ok":[[{record}],null]}}"#));
+        assert_eq!(ask(fetch(digest)).await, r#"{"Ok":[[],null]}"#);
+
+        let account = r#"["user/t/a",5,{"h":"x"}]"#;
+        let compare = "compare_accounts\n{\"from\":\"\",\"runs\":[[null,0]]}";
+        assert_eq!(ask(format!("merge_accounts\n[{account}]")).await, r#"{"Ok":false}"#);
+        assert_eq!(ask(compare.to_owned()).await, format!(r#"{{"Ok":{{"entries":[{account}],"next":null}}}}"#));
     }
 }

@@ -18,7 +18,7 @@ use bifro_api_types::{Access, PREFIX, Problem};
 use bifro_control::keys::{Permissions, without_key};
 use bifro_control::local::Local;
 use bifro_control::queues::Arrival;
-use bifro_control::records::replication;
+use bifro_control::records::freshness;
 use bifro_core::timing::api::REQUEST_DEADLINE;
 use futures_util::future::OptionFuture;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
     if may_change_queue(&request) {
         request.extensions_mut().insert(Arrival::now(&api.control.queues));
     }
-    replication::until_current(&api.control.store).await;
+    freshness::until_current(&api.control.store).await;
     let who = match authenticate(&api, &connection, &request) {
         Ok(who) => who,
         Err(refusal) => return problem::response(refusal),
@@ -66,7 +66,7 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
 
 fn authenticate(api: &Api, connection: &Connection, request: &Request) -> Result<Principal, Problem> {
     let (control, is_local) = (&api.control, is_local(connection, request.headers()));
-    if control.store.directory.damage().is_some() {
+    if control.store.directory.store.damage().is_some() {
         // No key can be checked, but the repair may need the removal of lost nodes.
         return (is_local && is_about_cluster(request)).then(without_key).ok_or(Problem::unavailable(KEYS_DAMAGED));
     }

@@ -27,7 +27,7 @@ pub fn set_apart(loaded: &Loaded, name: &str) -> Result<String, StartError> {
     };
     let path = Path::new(&loaded.config.node.data_dir);
     let records = Directory::open(Some(path), clock::now())?;
-    if let Some(damage) = records.damage() {
+    if let Some(damage) = records.store.damage() {
         return Err(StartError::DataDir(format!("{damage}: copy it again, or run {SALVAGE}")));
     }
     // Forget the peers first, so that a restart after a crash at this point does not contact them.

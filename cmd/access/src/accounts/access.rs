@@ -1,7 +1,6 @@
 //! Checks lists of rules, and finds those that belong to a client.
 
-use super::entry::AccountEntry;
-use super::{Accounts, sheet};
+use super::{Accounts, Record, sheet};
 use crate::acl::{ClientRules, RuleList, RuleSource};
 use bifro_api_types::Problem;
 use bifro_api_types::rules::{NewRules, RuleScope};
@@ -32,7 +31,7 @@ pub fn check_rules(NewRules { scope, name, rules, .. }: &NewRules) -> Result<Rul
 }
 
 /// Parses the rules of an entry. Rules that this release cannot read deny everything.
-pub(super) fn list_of(entry: &AccountEntry, scope: RuleScope, name: &str) -> RuleList {
+pub(super) fn list_of(entry: &Record, scope: RuleScope, name: &str) -> RuleList {
     let owner = match scope {
         RuleScope::Platform => "the platform's rules".to_owned(),
         RuleScope::User => format!("the rules of the user {name:?}"),

@@ -1,16 +1,11 @@
-//! Users, their access rules, and the usage of tenants. Every node has all of it, in memory and in a journal.
+//! Users, their access rules, and the usage of tenants. This is a view of a [`Store`].
 //!
-//! The newest version of an [`AccountEntry`] wins, so nodes agree whatever the order of writes. A deletion is an entry
-//! too, and is never forgotten. So no node can bring a user back, however long it was away.
+//! A deletion is never forgotten, so no node can bring a user back, however long it was away.
 //!
 //! Readers take the current [`Snapshot`] without a lock. A writer changes a copy on a thread of its own, and then
 //! replaces the snapshot. So shards never wait, and neither does the admin thread.
-//!
-//! These entries are apart from the [directory](crate::directory), because nodes of release 0.2 copy all of that.
 
 mod access;
-mod differences;
-mod entry;
 pub mod hashing;
 pub mod sheet;
 mod snapshot;
@@ -18,20 +13,19 @@ mod snapshot;
 mod tests;
 
 pub use access::check_rules;
-pub use differences::{Differences, Runs};
-pub use entry::{AccountEntry, Key};
-pub use snapshot::{Consequences, Snapshot, Summary, USAGE_DAYS, day_of};
+pub use bifro_protocols::records::{Key, Record, USAGE_DAYS, day_of};
+pub use snapshot::{Consequences, Snapshot, Summary};
 
 use crate::auth::LoadError;
 use crate::auth::users::{StoredUser, UserSource};
-use crate::journal::{Draft, Journal, Journaled};
+use crate::journal::Journaled;
+use crate::store::Store;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bifro_api_types::Timestamp;
 use bifro_core::pause::Reading;
 use bifro_core::time::Instant;
 use bifro_transport::clock::Clock;
 use futures_util::future::BoxFuture;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -45,10 +39,8 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub struct Accounts {
+    pub store: Arc<Store>,
     snapshot: ArcSwap<Snapshot>,
-    /// None on a node without a disk.
-    journal: Option<Journal>,
-    writer: Arc<tokio::sync::Mutex<()>>,
     clock: Clock,
     /// Until this time, the node cannot have missed a change, unless the clock has stood still since the reading.
     /// None on a standalone node.
@@ -60,13 +52,10 @@ pub struct Accounts {
 
 impl Accounts {
     pub fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
-        let mut snapshot = Snapshot::default();
-        let take = |entry: AccountEntry| _ = snapshot.merge(&entry, now, &mut Consequences::default());
-        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
+        let store = Store::open(data_dir.map(|dir| dir.join(FILE)), now)?;
         Ok(Self {
-            snapshot: ArcSwap::from_pointee(snapshot),
-            journal,
-            writer: Arc::default(),
+            snapshot: ArcSwap::from_pointee(Snapshot::of(&store.table())),
+            store,
             clock: Clock::start(),
             current: ArcSwapOption::empty(),
             caught_up: watch::Sender::new(()),
@@ -78,8 +67,8 @@ impl Accounts {
         self.snapshot.load_full()
     }
 
-    pub const fn has_disk(&self) -> bool {
-        self.journal.is_some()
+    pub fn has_disk(&self) -> bool {
+        self.store.journal().is_some()
     }
 
     /// Whether a listener of this node has the provider `users`.
@@ -106,35 +95,14 @@ impl Accounts {
         self.current.store(Some(Arc::default()));
     }
 
-    /// Puts entries in force and saves them. Returns what follows from the new ones, and whether they are on a disk.
-    /// After a failure, the next call saves them too.
-    pub async fn merge(
-        self: &Arc<Self>,
-        mut entries: Vec<AccountEntry>,
-        now: Timestamp,
-    ) -> (Consequences, io::Result<bool>) {
-        let (accounts, turn) = (self.clone(), self.writer.clone().lock_owned().await);
-        let merging = tokio::task::spawn_blocking(move || {
-            let (mut snapshot, mut consequences) = (Snapshot::clone(&accounts.snapshot()), Consequences::default());
-            snapshot.outdated(now).iter().for_each(|entry| snapshot.remove(entry));
-            entries.retain(|entry| snapshot.merge(entry, now, &mut consequences));
-            accounts.snapshot.store(Arc::new(snapshot.clone()));
-            let saved =
-                accounts.journal().map_or(Ok(false), |journal| journal.save(&*accounts, &entries, snapshot.len()));
-            drop(turn);
-            (consequences, saved)
-        });
-        merging.await.unwrap_or_else(|panic| (Consequences::default(), Err(panic.into())))
-    }
-}
-
-impl Journaled for Accounts {
-    fn journal(&self) -> Option<&Journal> {
-        self.journal.as_ref()
-    }
-
-    fn write_all(&self, draft: &mut Draft<'_>) -> io::Result<()> {
-        self.snapshot().starting_at("").try_for_each(|entry| draft.add(entry))
+    /// Takes records into memory, and returns what follows from the new ones. This is slow for many records.
+    pub fn merge(&self, records: Vec<Record>, now: Timestamp) -> Consequences {
+        self.store.merge(records, now, |table, changes| {
+            let mut snapshot = Snapshot::clone(&self.snapshot());
+            let consequences = snapshot.follow(table, changes);
+            self.snapshot.store(Arc::new(snapshot));
+            consequences
+        })
     }
 }
 

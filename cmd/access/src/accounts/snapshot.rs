@@ -1,35 +1,24 @@
-//! All entries at one moment, with their indexes. A copy costs nothing, and a change copies only a few tree nodes.
+//! All accounts at one moment, with their indexes. A copy costs nothing, and a change copies only a few tree nodes.
 
-use super::entry::{AccountEntry, Key};
 use crate::acl::RuleList;
 use crate::auth::hash::hash_password_for;
 use crate::auth::users::StoredUser;
 use crate::auth::weak::WeakLogin;
-use bifro_api_types::Timestamp;
 use bifro_api_types::rules::RuleScope;
 use bifro_broker::RevokedUsers;
 use bifro_core::tenant::TenantName;
+use bifro_protocols::records::{Change, Key, Record, Table};
 use immutable_chunkmap::map::Map;
-use immutable_chunkmap::set::Set;
-use serde::Serialize;
-use std::borrow::Borrow;
 use std::collections::BTreeSet;
-use std::ops::Bound::{Included, Unbounded};
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// Entries in one node of a tree.
 const CHUNK: usize = 128;
-/// Days of usage that are kept.
-pub const USAGE_DAYS: u32 = 100;
-/// The memory of an entry besides its bytes.
-const ENTRY_OVERHEAD_BYTES: u64 = 48;
+/// The memory of a record besides its bytes.
+const RECORD_OVERHEAD_BYTES: u64 = 58;
 /// Rules take this many times their text once they are parsed.
 const RULES_GROWTH: u64 = 8;
-
-/// The day of a time in UTC, counted from 1970.
-pub const fn day_of(time: Timestamp) -> u32 {
-    (time.0 / 86_400_000) as u32
-}
 
 /// What one tenant has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,10 +32,10 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// What an entry adds to the summary of its tenant.
-    pub fn of(entry: &AccountEntry) -> Self {
-        let (live, bytes) = (u64::from(!entry.is_deleted()), entry.bytes() as u64 + ENTRY_OVERHEAD_BYTES);
-        match entry.key() {
+    /// What a record adds to the summary of its tenant.
+    pub fn of(record: &Record) -> Self {
+        let (live, bytes) = (u64::from(!record.is_deleted()), record.bytes() as u64 + RECORD_OVERHEAD_BYTES);
+        match record.account() {
             Some(Key::User { .. }) => Self { users: live, bytes, ..Self::default() },
             Some(Key::Rules { scope, .. }) => {
                 let is_shared = matches!(scope, RuleScope::Role | RuleScope::Tenant);
@@ -85,15 +74,14 @@ pub struct Consequences {
     pub gone: BTreeSet<String>,
 }
 
+/// A [`Table`] of accounts, with their parsed rules and their sums.
 #[derive(Clone, Default)]
 pub struct Snapshot {
-    entries: Set<AccountEntry, CHUNK>,
-    lists: Map<AccountEntry, Arc<RuleList>, CHUNK>,
+    table: Table,
+    lists: Map<Record, Arc<RuleList>, CHUNK>,
     tenants: Map<TenantName, Summary, CHUNK>,
     /// The sum of all tenants.
     total: Summary,
-    /// The exclusive or of the digests of all entries.
-    digest: u64,
 }
 
 impl std::fmt::Debug for Snapshot {
@@ -102,14 +90,19 @@ impl std::fmt::Debug for Snapshot {
     }
 }
 
-impl Snapshot {
-    pub fn len(&self) -> usize {
-        self.entries.len()
-    }
+impl Deref for Snapshot {
+    type Target = Table;
 
-    /// Equal on nodes that have the same entries.
-    pub const fn digest(&self) -> u64 {
-        self.digest
+    fn deref(&self) -> &Table {
+        &self.table
+    }
+}
+
+impl Snapshot {
+    pub(super) fn of(table: &Table) -> Self {
+        let mut snapshot = Self { table: table.clone(), ..Self::default() };
+        table.below("", "").for_each(|record| snapshot.add(record));
+        snapshot
     }
 
     pub const fn total(&self) -> Summary {
@@ -125,123 +118,62 @@ impl Snapshot {
         self.tenants.into_iter().filter(|(_, of)| of.has_any()).map(|(name, _)| &**name)
     }
 
-    /// A deleted entry is returned too.
-    pub fn entry(&self, key: &str) -> Option<&AccountEntry> {
-        self.entries.get(key.as_bytes())
-    }
-
     pub fn user(&self, tenant: &str, name: &str) -> Option<StoredUser> {
-        self.entry(&Key::User { tenant, name }.text())?.value()
+        self.get(&Key::User { tenant, name }.text())?.value()
     }
 
     pub(super) fn list(&self, tenant: &str, scope: RuleScope, name: &str) -> Option<Arc<RuleList>> {
-        self.lists.get(Key::Rules { tenant, scope, name }.text().as_bytes()).cloned()
+        self.lists.get(Key::Rules { tenant, scope, name }.text().as_str()).cloned()
     }
 
-    /// The entries from a key on, deleted ones included.
-    pub fn starting_at<'a>(&'a self, from: &'a str) -> impl Iterator<Item = &'a AccountEntry> {
-        self.entries.range::<[u8], _>((Included(from.as_bytes()), Unbounded))
-    }
-
-    /// The entries whose keys begin with `prefix`, from `from` on, deleted ones included.
-    pub fn below<'a>(&'a self, prefix: &'a str, from: &'a str) -> impl Iterator<Item = &'a AccountEntry> {
-        self.starting_at(from.max(prefix))
-            .take_while(|&entry| Borrow::<[u8]>::borrow(entry).starts_with(prefix.as_bytes()))
-    }
-
-    /// The beginnings of all keys of a tenant, in order.
-    pub fn prefixes_of(tenant: &str, now: Timestamp) -> Vec<String> {
-        let days =
-            (day_of(now).saturating_sub(USAGE_DAYS)..=day_of(now) + 1).map(|day| Key::Usage { day, tenant, node: "" });
-        let others = [Key::Total { tenant, node: "" }].into_iter().chain(days).chain([Key::User { tenant, name: "" }]);
-        [Key::of_rules(tenant)].into_iter().chain(others.map(Key::text)).collect()
-    }
-
-    fn all_of(&self, tenant: &str, now: Timestamp) -> Vec<AccountEntry> {
-        let logouts = Key::Logout { tenant, session: "" }.text();
-        Self::prefixes_of(tenant, now)
-            .iter()
-            .chain([&logouts])
-            .flat_map(|prefix| self.below(prefix, "").cloned())
-            .collect()
-    }
-
-    /// The version at which a tenant was last deleted, or 0.
-    pub fn gone_at(&self, tenant: &str) -> u64 {
-        self.entry(&Key::Gone(tenant).text()).map_or(0, AccountEntry::version)
-    }
-
-    /// An entry whose version is above all that it is to replace.
-    pub fn stamp(&self, key: Key<'_>, value: &impl Serialize, now: Timestamp) -> AccountEntry {
-        let text = key.text();
-        let before = match key {
-            Key::Gone(tenant) => self.all_of(tenant, now).iter().map(AccountEntry::version).max(),
-            _ => self.entry(&text).map(AccountEntry::version),
-        };
-        // Only one node writes a figure, so a counter is enough. Then a deletion that the node has missed voids it.
-        let now = if matches!(key, Key::Total { .. } | Key::Usage { .. }) { 0 } else { now.0 };
-        AccountEntry::new(&text, now.max(before.unwrap_or(0).max(self.gone_at(key.tenant())) + 1), value)
-    }
-
-    /// The entry that gives a user a strong hash of the same password, unless the hash has changed. This is slow.
+    /// The record that gives a user a strong hash of the same password, unless the hash has changed. This is slow.
     ///
     /// It keeps the version, so it cannot undo a change that this node has not seen. It wins the tie by its value.
-    pub fn with_stronger_hash(&self, WeakLogin { tenant, user, hash, password }: &WeakLogin) -> Option<AccountEntry> {
-        let before = self.entry(&Key::User { tenant, name: user }.text())?;
+    pub fn with_stronger_hash(&self, WeakLogin { tenant, user, hash, password }: &WeakLogin) -> Option<Record> {
+        let key = Key::User { tenant, name: user };
+        let before = self.get(&key.text())?;
         let user = before.value().filter(|user: &StoredUser| *user.hash == **hash)?;
-        let strong = hash_password_for(&[&before.version().to_le_bytes(), before.text().as_bytes()], password)?;
-        Some(AccountEntry::new(before.text(), before.version(), &user.rehashed(strong)))
+        let strong = hash_password_for(&[&before.version().to_le_bytes(), before.key().as_bytes()], password)?;
+        Some(Record::of_account(key, before.version(), &user.rehashed(strong)))
     }
 
-    /// Takes an entry if it is newer than what is known. Returns whether it was.
-    pub(super) fn merge(&mut self, entry: &AccountEntry, now: Timestamp, consequences: &mut Consequences) -> bool {
-        let (key, before) = (entry.key(), self.entries.get::<[u8]>(entry.borrow()).cloned());
-        let is_outdated = matches!(key, Some(Key::Usage { day, .. }) if day + USAGE_DAYS <= day_of(now));
-        let is_void = key.is_some_and(|key| entry.version() <= self.gone_at(key.tenant()));
-        if is_outdated || is_void || before.as_ref().is_some_and(|before| !entry.is_newer_than(before)) {
-            return false;
-        }
-        before.iter().for_each(|before| self.remove(before));
-        self.entries.insert_cow(entry.clone());
-        self.count(entry, u64::wrapping_add);
-        match key {
-            Some(Key::User { tenant, name }) => {
-                consequences.note_user(tenant, name, before.and_then(|before| before.value()), entry.value());
-            }
-            Some(Key::Rules { tenant, scope, name }) => {
-                if !entry.is_deleted() {
-                    self.lists.insert_cow(entry.clone(), Arc::new(super::access::list_of(entry, scope, name)));
+    /// Takes the table that these changes have led to.
+    pub(super) fn follow(&mut self, table: &Table, changes: &[Change]) -> Consequences {
+        let mut consequences = Consequences::default();
+        self.table = table.clone();
+        for Change { before, after } in changes {
+            before.iter().for_each(|record| self.remove(record));
+            let Some(after) = after else { continue };
+            self.add(after);
+            match after.account() {
+                Some(Key::User { tenant, name }) => {
+                    consequences.note_user(tenant, name, before.as_ref().and_then(Record::value), after.value());
                 }
-                consequences.reruled.insert(tenant.to_owned());
+                Some(Key::Rules { tenant, .. }) => _ = consequences.reruled.insert(tenant.to_owned()),
+                Some(Key::Gone(tenant)) => _ = consequences.gone.insert(tenant.to_owned()),
+                _ => {}
             }
-            Some(Key::Gone(tenant)) => {
-                let void = self.all_of(tenant, now).into_iter().filter(|old| old.version() <= entry.version());
-                void.for_each(|old| self.remove(&old));
-                consequences.gone.insert(tenant.to_owned());
-            }
-            _ => {}
         }
-        true
+        consequences
     }
 
-    /// The usage of the days that are no longer kept.
-    pub(super) fn outdated(&self, now: Timestamp) -> Vec<AccountEntry> {
-        let first_kept = Key::of_day((day_of(now) + 1).saturating_sub(USAGE_DAYS));
-        self.below("usage/", "").take_while(|entry| *entry.text() < *first_kept).cloned().collect()
-    }
-
-    pub(super) fn remove(&mut self, entry: &AccountEntry) {
-        self.entries.remove_cow(entry);
-        if Summary::of(entry).lists > 0 {
-            self.lists.remove_cow(entry);
+    fn add(&mut self, record: &Record) {
+        if let Some(Key::Rules { scope, name, .. }) = record.account().filter(|_| !record.is_deleted()) {
+            self.lists.insert_cow(record.clone(), Arc::new(super::access::list_of(record, scope, name)));
         }
-        self.count(entry, u64::wrapping_sub);
+        self.count(record, u64::wrapping_add);
     }
 
-    fn count(&mut self, entry: &AccountEntry, op: fn(u64, u64) -> u64) {
-        self.digest ^= entry.digest();
-        let part = Summary::of(entry);
-        let Some(tenant) = entry.key().map(Key::tenant).filter(|_| part.bytes > 0) else { return };
+    fn remove(&mut self, record: &Record) {
+        if Summary::of(record).lists > 0 {
+            self.lists.remove_cow(record);
+        }
+        self.count(record, u64::wrapping_sub);
+    }
+
+    fn count(&mut self, record: &Record, op: fn(u64, u64) -> u64) {
+        let part = Summary::of(record);
+        let Some(tenant) = record.account().map(Key::tenant).filter(|_| part.bytes > 0) else { return };
         self.total = self.total.join(part, op);
         let (sum, tenant) = (self.summary(tenant).join(part, op), TenantName::from(tenant));
         if sum.bytes == 0 {

@@ -1,4 +1,4 @@
-//! Books agree whatever the order of their entries, and rules apply in their order.
+//! The indexes follow the records, and rules apply in their order.
 
 use super::*;
 use crate::acl::{AclAuthorizer, AclConfig};
@@ -6,6 +6,7 @@ use crate::auth::weak::WeakLogin;
 use bifro_api_types::rules::RuleScope;
 use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::plugin::{Action, Authorizer, Verdict};
+use bifro_protocols::records::Table;
 use proptest::prelude::*;
 
 const NOW: Timestamp = Timestamp(1_900_000_000_000);
@@ -18,55 +19,33 @@ fn user(hash: &str, roles: &[&str]) -> StoredUser {
     }
 }
 
-fn write(snapshot: &mut Snapshot, key: Key<'_>, value: &impl serde::Serialize) -> (AccountEntry, Consequences) {
-    let (entry, mut consequences) = (snapshot.stamp(key, value, NOW), Consequences::default());
-    assert!(snapshot.merge(&entry, NOW, &mut consequences));
-    (entry, consequences)
+fn merge(snapshot: &mut Snapshot, record: &Record) -> Option<Consequences> {
+    let mut table = Table::clone(snapshot);
+    let changes = table.merge(vec![record.clone()], NOW);
+    (!changes.is_empty()).then(|| snapshot.follow(&table, &changes))
 }
 
-/// Returns the number of entries that were sent.
-fn fetch(snapshot: &mut Snapshot, other: &Snapshot) -> usize {
-    let (mut from, mut sent) = (Some(String::new()), 0);
-    while let Some(key) = from {
-        let Differences { entries, next } = other.differences(&snapshot.runs(&key));
-        entries.iter().for_each(|entry| _ = snapshot.merge(entry, NOW, &mut Consequences::default()));
-        assert!(next.as_ref().is_none_or(|next| *next > key), "it makes progress");
-        (from, sent) = (next, sent + entries.len());
-    }
-    sent
+fn write(snapshot: &mut Snapshot, key: Key<'_>, value: &impl serde::Serialize) -> (Record, Consequences) {
+    let record = snapshot.stamp(key, value, NOW);
+    let consequences = merge(snapshot, &record).expect("it is the newest");
+    (record, consequences)
 }
 
 proptest! {
     #[test]
-    fn two_nodes_agree_after_each_has_fetched_from_the_other(writes in prop::collection::vec((0..3_u8, 0..2_u8, 0..40_u8, 0..30_u8), 0..300)) {
-        let mut snapshots = [Snapshot::default(), Snapshot::default()];
-        for (writer, tenant, name, what) in writes {
-            let (tenant, name, snapshot) = (&*tenant.to_string(), &*name.to_string(), &mut snapshots[usize::from(writer % 2)]);
-            let (entry, _) = match what {
-                0 => write(snapshot, Key::Gone(tenant), &true),
-                1..8 => write(snapshot, Key::User { tenant, name }, &()),
-                _ => write(snapshot, Key::User { tenant, name }, &user(&what.to_string(), &[])),
+    fn the_sums_follow_the_records(writes in prop::collection::vec((0..2_u8, 0..40_u8, 0..30_u8), 0..300)) {
+        let mut snapshot = Snapshot::default();
+        for (tenant, name, what) in writes {
+            let (tenant, name) = (&*tenant.to_string(), &*name.to_string());
+            match what {
+                0 => write(&mut snapshot, Key::Gone(tenant), &true),
+                1..8 => write(&mut snapshot, Key::User { tenant, name }, &()),
+                _ => write(&mut snapshot, Key::User { tenant, name }, &user(&what.to_string(), &[])),
             };
-            if writer == 2 {
-                snapshots[1].merge(&entry, NOW, &mut Consequences::default());
-            }
         }
-        let [mut one, mut other] = snapshots;
-        fetch(&mut one, &other);
-        fetch(&mut other, &one);
-        let contents = |snapshot: &Snapshot| serde_json::to_string(&Vec::from_iter(snapshot.starting_at(""))).expect("JSON");
-        prop_assert_eq!((contents(&one), one.digest(), one.total()), (contents(&other), other.digest(), other.total()));
-        prop_assert_eq!(one.total().users, one.below("user/", "").filter(|entry| !entry.is_deleted()).count() as u64);
+        prop_assert_eq!(snapshot.total(), Snapshot::of(&snapshot).total());
+        prop_assert_eq!(snapshot.total().users, snapshot.below("user/", "").filter(|it| !it.is_deleted()).count() as u64);
     }
-}
-
-#[test]
-fn one_missed_write_costs_one_run() {
-    let mut snapshot = Snapshot::default();
-    (0..500).for_each(|n| _ = write(&mut snapshot, Key::User { tenant: "t", name: &n.to_string() }, &user("h", &[])));
-    let mut behind = snapshot.clone();
-    write(&mut snapshot, Key::User { tenant: "t", name: "250" }, &());
-    assert_eq!((fetch(&mut behind, &snapshot), behind.user("t", "250")), (4, None));
 }
 
 #[test]
@@ -81,8 +60,8 @@ fn a_deleted_tenant_leaves_nothing_and_no_old_entry_returns() {
     ];
     write(&mut snapshot, Key::User { tenant: "t2", name: "u" }, &user("h", &[]));
     assert_eq!(write(&mut snapshot, Key::Gone("t"), &true).1.gone, ["t".to_owned()].into());
-    assert!(!old.iter().any(|entry| snapshot.merge(entry, NOW, &mut Consequences::default())));
-    assert_eq!(Vec::from_iter(snapshot.starting_at("").map(AccountEntry::text)), ["gone/t", "user/t2/u"]);
+    assert!(old.iter().all(|record| merge(&mut snapshot, record).is_none()));
+    assert_eq!(Vec::from_iter(snapshot.below("", "").map(Record::key)), ["gone/t", "user/t2/u"]);
     assert!(snapshot.summary("t") == Summary::default() && snapshot.list("t", RuleScope::Role, "r").is_none());
     write(&mut snapshot, Key::User { tenant: "t", name: "u" }, &user("next owner", &[]));
 }
@@ -92,7 +71,7 @@ fn usage_that_a_node_saves_before_it_learns_of_a_deletion_is_void() {
     let (mut snapshot, away) = (Snapshot::default(), Snapshot::default());
     write(&mut snapshot, Key::Gone("t"), &true);
     let late = away.stamp(Key::Total { tenant: "t", node: "n" }, &56, Timestamp(NOW.0 + 30_000));
-    assert!(!snapshot.merge(&late, NOW, &mut Consequences::default()));
+    assert!(merge(&mut snapshot, &late).is_none());
 }
 
 #[test]
@@ -117,12 +96,13 @@ fn a_stronger_hash_keeps_the_clients_and_undoes_no_change() {
         let login = WeakLogin { tenant: "t".into(), user: "u".into(), hash: weak.into(), password: [1].into() };
         let [entry, by_another_node] = [(); 2].map(|()| snapshot.with_stronger_hash(&login).expect("it is weak"));
         assert_eq!(entry.digest(), by_another_node.digest());
-        let (mut unaware, mut consequences) = (snapshot.clone(), Consequences::default());
+        let mut unaware = snapshot.clone();
         let (deletion, _) = write(&mut unaware, key, &());
-        assert!(snapshot.merge(&entry, NOW, &mut consequences) && !unaware.merge(&entry, NOW, &mut consequences));
+        let consequences = merge(&mut snapshot, &entry).expect("it wins the tie");
+        assert!(merge(&mut unaware, &entry).is_none());
         assert!(consequences.revoked.is_empty() && consequences.reruled.is_empty(), "{weak}");
         assert_eq!(snapshot.with_stronger_hash(&login), None);
-        assert!(snapshot.merge(&deletion, NOW, &mut consequences));
+        assert!(merge(&mut snapshot, &deletion).is_some());
     }
 }
 
@@ -146,17 +126,18 @@ async fn format_1_is_read_and_written_and_old_usage_is_dropped() {
     let accounts = Arc::new(Accounts::open(Some(dir.path()), Timestamp(0)).expect("format 1"));
     let disabled = Some(crate::auth::users::DisabledBy::Platform);
     assert_eq!(
-        (accounts.user("t", "a"), accounts.snapshot().len()),
+        (accounts.user("t", "a"), accounts.snapshot().count()),
         (Some(StoredUser { disabled, ..user("x", &["r"]) }), 2)
     );
     let deletion = accounts.snapshot().stamp(Key::User { tenant: "t", name: "a" }, &(), NOW);
-    assert!(accounts.merge(vec![deletion], NOW).await.1.expect("it is saved"));
+    accounts.merge(vec![deletion], NOW);
+    assert!(accounts.store.save().await.expect("it is saved"));
     let written = std::fs::read_to_string(dir.path().join(FILE)).expect("it is there");
     assert_eq!(
         Vec::from_iter(written.lines().skip(1).map(str::trim_end)),
         [format!("[[\"user/t/a\",{},null]]", NOW.0)]
     );
-    assert_eq!(accounts.snapshot().len(), 1);
+    assert_eq!(accounts.snapshot().count(), 1);
 }
 
 #[test]
@@ -206,4 +187,16 @@ fn rules_apply_in_their_order_and_a_tenant_cannot_lift_a_deny_of_the_platform_or
         let explained = acl.explain(client, action, topic).unwrap_or_default();
         assert!(acl.check(client, action, topic) == verdict && explained.contains(by), "{topic}: {explained}");
     }
+}
+
+#[tokio::test]
+async fn a_write_that_is_repeated_before_it_is_saved_is_on_the_disk_at_its_answer() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = || Accounts::open(Some(dir.path()), NOW).expect("it can be read");
+    let accounts = open();
+    let record = accounts.snapshot().stamp(Key::User { tenant: "t", name: "a" }, &user("h", &[]), NOW);
+    accounts.merge(vec![record.clone()], NOW);
+    accounts.merge(vec![record], NOW);
+    assert!(accounts.store.save().await.expect("it is saved"));
+    assert_eq!(open().user("t", "a"), Some(user("h", &[])));
 }

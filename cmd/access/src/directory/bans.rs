@@ -8,7 +8,6 @@ use bifro_broker::Bans;
 use bifro_core::admin::Selection;
 use bifro_core::client::ClientInfo;
 use ipnet::IpNet;
-use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,7 +19,7 @@ pub const RECORDS: &str = bifro_api_types::backup::BAN_RECORDS;
 type Map<K, V> = immutable_chunkmap::map::Map<K, V, 32>;
 
 fn read(record: &Record) -> Option<Ban> {
-    record.key.starts_with(RECORDS).then(|| Ban::deserialize(&record.value).ok())?
+    record.key().starts_with(RECORDS).then(|| record.value())?
 }
 
 pub fn in_force(record: &Record, now: Timestamp) -> Option<Ban> {
@@ -99,8 +98,8 @@ impl Selection for BanIndex {
 #[derive(Debug, Default)]
 pub(super) struct BanTable {
     index: BanIndex,
-    /// When bans end, with the keys of their records.
-    ends: BTreeSet<(Timestamp, String)>,
+    /// When bans end, with their records.
+    ends: BTreeSet<(Timestamp, Record)>,
 }
 
 impl BanTable {
@@ -111,7 +110,7 @@ impl BanTable {
     /// Does nothing unless the record is a ban in force.
     pub(super) fn add(&mut self, record: &Record, now: Timestamp) {
         let Some(Ban { tenant, kind, value, until, reason, .. }) = in_force(record, now) else { return };
-        self.ends.extend(until.map(|until| (until, record.key.clone())));
+        self.ends.extend(until.map(|until| (until, record.clone())));
         let until = until.map_or_default(|until| format!(" until {until}"));
         let why = format!("banned{until}{}", reason.map_or_default(|reason| format!(": {reason}")));
         self.index.change(tenant, |scope| match (kind, network(&value)) {
@@ -128,7 +127,7 @@ impl BanTable {
     pub(super) fn remove(&mut self, record: &Record) {
         let Some(Ban { tenant, kind, value, until, .. }) = read(record) else { return };
         if let Some(until) = until {
-            self.ends.remove(&(until, record.key.clone()));
+            self.ends.remove(&(until, record.clone()));
         }
         self.index.change(tenant, |scope| match kind {
             BanKind::ClientId => _ = scope.client_ids.remove_cow(&Arc::<str>::from(value)),
@@ -137,8 +136,10 @@ impl BanTable {
         });
     }
 
-    /// The keys of the records whose bans have ended. The caller removes them.
-    pub(super) fn take_ended(&mut self, now: Timestamp) -> Vec<String> {
-        self.ends.extract_if(..(Timestamp(now.0 + 1), String::new()), |_| true).map(|(_, key)| key).collect()
+    /// Removes the bans whose time is over. Returns whether there were any.
+    pub(super) fn end(&mut self, now: Timestamp) -> bool {
+        let ended = Vec::from_iter(self.ends.iter().take_while(|(until, _)| *until <= now).cloned());
+        ended.iter().for_each(|(_, record)| self.remove(record));
+        !ended.is_empty()
     }
 }

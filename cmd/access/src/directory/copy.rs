@@ -22,8 +22,10 @@ fn restored(tenant: &str, connector: &str) -> String {
 impl Directory {
     /// Returns when the mark is durable.
     pub fn mark_as_copy(&self, cluster: ClusterId, node: NodeId, now: Timestamp) -> io::Result<()> {
-        let version = (now.0.max(self.version_of(COPY) + 1), node.0);
-        self.save_blocking(&self.merge(vec![Record { version, ..Record::new(COPY.to_owned(), &cluster.0, None) }], now))
+        let mut mark = Record::new(COPY.to_owned(), &cluster.0, None);
+        self.table().supersede(&mut mark, node, now);
+        self.merge(vec![mark], now);
+        self.store.save_blocking().map(drop)
     }
 
     /// `None` unless the cluster is a copy.

@@ -42,11 +42,18 @@ impl StoredKey {
         }
     }
 
+    /// The records that revoke all keys and logins of a tenant.
+    pub fn revoke_tenant(directory: &Directory, tenant: &str, now: Timestamp) -> Vec<Record> {
+        let mut records = Self::end_logins(directory, now, |login| login.tenant.as_deref() == Some(tenant));
+        records.extend(directory.keys(|keys| keys.ids_of(tenant)).iter().map(|id| Self::revocation(id, now)));
+        records
+    }
+
     /// The records that end these logins.
     pub fn end_logins(directory: &Directory, now: Timestamp, is_meant: impl Fn(&Self) -> bool) -> Vec<Record> {
         directory.read(Self::LOGIN_RECORDS, "", |records| {
-            let meant = records.filter(|record| Self::deserialize(&record.value).is_ok_and(|login| is_meant(&login)));
-            meant.map(|record| Record::deletion(record.key.clone(), now)).collect()
+            let meant = records.filter(|record| record.value().is_some_and(|login| is_meant(&login)));
+            meant.map(|record| Record::deletion(record.key().to_owned(), now)).collect()
         })
     }
 
@@ -54,15 +61,15 @@ impl StoredKey {
     pub fn end_other_logins(directory: &Directory, now: Timestamp, id_prefix: Option<&str>) -> Vec<Record> {
         let kept = id_prefix.map(Self::record);
         directory.read(Self::LOGIN_RECORDS, "", |records| {
-            let live = records.filter(|record| Self::deserialize(&record.value).is_ok());
-            let others = live.filter(|record| kept.as_ref().is_none_or(|kept| !record.key.starts_with(kept)));
-            others.map(|record| Record::deletion(record.key.clone(), now)).collect()
+            let live = records.filter(|record| record.value::<Self>().is_some());
+            let others = live.filter(|record| kept.as_ref().is_none_or(|kept| !record.key().starts_with(kept)));
+            others.map(|record| Record::deletion(record.key().to_owned(), now)).collect()
         })
     }
 
     /// The id and the key, if the record is a key that is not revoked.
     pub fn of(record: &Record) -> Option<(&str, Self)> {
-        Some((record.key.strip_prefix(Self::RECORDS)?, Self::deserialize(&record.value).ok()?))
+        Some((record.key().strip_prefix(Self::RECORDS)?, record.value()?))
     }
 
     pub const fn is_cluster_admin(&self) -> bool {

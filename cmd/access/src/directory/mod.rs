@@ -1,26 +1,27 @@
-//! What operators set: bans, keys, plans, settings of tenants. Every node has all of it, in memory and in a journal.
+//! What operators set: bans, keys, plans, settings of tenants. This is a view of a [`Store`].
 //!
 //! A write updates the indexes of bans and keys in place, so its cost does not grow with the number of records.
 
 pub mod bans;
 mod copy;
 pub mod keys;
-mod records;
 
-pub use records::{REMEMBERED_FOR, Record, page};
+pub use bifro_protocols::deletion::SETTINGS;
+pub use bifro_protocols::records::{REMEMBERED_FOR, Record};
 
 use crate::auth::LoadError;
-use crate::journal::{Draft, Journal, Journaled};
+use crate::lock;
+use crate::store::Store;
 use bans::{BanIndex, BanTable};
 use bifro_api_types::Timestamp;
 use bifro_core::fair;
 use bifro_core::ids::NodeId;
+use bifro_protocols::records::{Change, Table};
+use hashbrown::HashMap;
 use keys::KeyIndex;
-use records::Records;
 use serde::de::DeserializeOwned;
-use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The name of the journal in the data directory.
 const FILE: &str = "admin.jsonl";
@@ -30,9 +31,9 @@ const RECORDS_MAX: usize = 500_000;
 const TENANTS_RECORDS_MAX: u64 = 320_000;
 /// Additional room for keys, so that a revoked key can be replaced when bans have filled the directory.
 const KEYS_RESERVE: usize = 1_000;
-/// The beginning of the keys of tenants' settings. The tenant and the key of the setting follow.
-pub const SETTINGS: &str = "tenant/";
-/// The same for the settings of plans.
+/// Bytes of records on one page, roughly.
+const PAGE_BYTES: usize = 1 << 20;
+/// The beginning of the keys of plans' settings. The plan and the key of the setting follow.
 pub const PLANS: &str = "plan/";
 
 /// A write would exceed a limit.
@@ -45,190 +46,129 @@ pub enum Full {
 }
 
 #[derive(Debug, Default)]
-struct Tables {
-    records: Records,
+struct Indexes {
     bans: BanTable,
     keys: KeyIndex,
+    /// The number of records that each owner has, and the sum of these.
+    owned: HashMap<String, u64>,
+    all_owned: u64,
 }
 
-impl Tables {
-    /// Returns whether the record was new.
-    fn merge(&mut self, record: &Record, now: Timestamp) -> bool {
-        if !self.records.is_news(record, now) {
-            return false;
-        }
-        if let Some(replaced) = self.records.insert(record.clone()) {
-            self.unindex(&replaced);
-        }
+impl Indexes {
+    fn add(&mut self, record: &Record, now: Timestamp) {
         self.bans.add(record, now);
         self.keys.add(record);
-        true
+        if let Some(owner) = record.owner() {
+            *self.owned.entry(owner.to_owned()).or_default() += 1;
+            self.all_owned += 1;
+        }
     }
 
-    fn unindex(&mut self, record: &Record) {
+    fn remove(&mut self, record: &Record) {
         self.bans.remove(record);
         self.keys.remove(record);
+        if let Some(owner) = record.owner() {
+            *self.owned.get_mut(owner).expect("the record was added") -= 1;
+            self.all_owned -= 1;
+        }
     }
 }
 
-/// The records, their indexes, and their file.
 #[derive(Debug)]
 pub struct Directory {
-    tables: Mutex<Tables>,
-    /// None on a node without a disk.
-    journal: Option<Journal>,
-    /// A stalled disk blocks only one thread.
-    writer: tokio::sync::Mutex<()>,
+    pub store: Arc<Store>,
+    indexes: Mutex<Indexes>,
 }
 
 impl Directory {
     pub fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
-        let mut tables = Tables::default();
-        let take = |record: Record| _ = tables.merge(&record, now);
-        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
-        Ok(Self { tables: tables.into(), journal, writer: tokio::sync::Mutex::default() })
+        let (store, mut indexes) = (Store::open(data_dir.map(|dir| dir.join(FILE)), now)?, Indexes::default());
+        store.table().below("", "").for_each(|record| indexes.add(record, now));
+        Ok(Self { store, indexes: indexes.into() })
     }
 
-    fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The number of records, deleted ones included.
-    pub fn len(&self) -> usize {
-        self.tables().records.len()
-    }
-
-    /// Equal on nodes that have the same records.
-    pub fn digest(&self) -> u64 {
-        self.tables().records.digest()
+    pub fn table(&self) -> Arc<Table> {
+        self.store.table()
     }
 
     /// A value that this release cannot read counts as absent.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        T::deserialize(&self.tables().records.get(key)?.value).ok()
+        self.table().get(key)?.value()
     }
 
     /// As [`Self::get`], but a record is absent as soon as its time has come.
     pub fn unexpired<T: DeserializeOwned>(&self, key: &str, now: Timestamp) -> Option<T> {
-        T::deserialize(&self.tables().records.get(key).filter(|record| !record.is_forgotten(now))?.value).ok()
-    }
-
-    /// The time in the version of a record, or 0.
-    pub fn version_of(&self, key: &str) -> u64 {
-        self.tables().records.get(key).map_or(0, |record| record.version.0)
-    }
-
-    /// The same for a deletion.
-    pub fn deleted_at(&self, key: &str) -> Option<u64> {
-        self.tables().records.get(key).filter(|record| record.value.is_null()).map(|record| record.version.0)
+        self.table().get(key).filter(|record| !record.is_forgotten(now))?.value()
     }
 
     /// Passes the records below `prefix` that are not deleted to `read`, in the order of their keys, from `from` on.
     pub fn read<R>(&self, prefix: &str, from: &str, read: impl FnOnce(&mut dyn Iterator<Item = &Record>) -> R) -> R {
-        let tables = self.tables();
-        let below = tables.records.starting_at(from.max(prefix)).take_while(|record| record.key.starts_with(prefix));
-        read(&mut below.filter(|record| !record.value.is_null()))
-    }
-
-    /// A page of all records, deleted ones included, and the key of the next.
-    pub fn page(&self, from: &str) -> (Vec<Record>, Option<String>) {
-        page(&mut self.tables().records.starting_at(from))
+        read(&mut self.table().below(prefix, from).filter(|record| !record.is_deleted()))
     }
 
     pub fn keys<R>(&self, read: impl FnOnce(&KeyIndex) -> R) -> R {
-        read(&self.tables().keys)
+        read(&lock(&self.indexes).keys)
     }
 
     /// The bans in force, if there are any. Later writes do not change this copy.
     pub fn bans(&self) -> Option<BanIndex> {
-        self.tables().bans.index()
+        lock(&self.indexes).bans.index()
     }
 
     /// Ends the bans whose time is over. Returns whether there were any.
     pub fn end_bans(&self, now: Timestamp) -> bool {
-        let Tables { records, bans, .. } = &mut *self.tables();
-        let ended = bans.take_ended(now);
-        ended.iter().filter_map(|key| records.get(key)).for_each(|record| bans.remove(record));
-        !ended.is_empty()
+        lock(&self.indexes).bans.end(now)
     }
 
     /// Decides again which bans are in force, because the clock has jumped.
     pub fn review_bans(&self, now: Timestamp) {
-        let Tables { records, bans, .. } = &mut *self.tables();
-        *bans = BanTable::default();
-        records.starting_at("").for_each(|record| bans.add(record, now));
+        let table = &mut lock(&self.indexes).bans;
+        *table = BanTable::default();
+        self.table().below(bans::RECORDS, "").for_each(|record| table.add(record, now));
     }
 
-    /// Gives records versions that are newer than those known here, and at least their lifetimes.
+    /// Checks the limits, and gives records their versions.
     pub fn stamp(&self, new: &mut [Record], writer: NodeId, now: Timestamp) -> Result<(), Full> {
-        let known = &self.tables().records;
-        let added = new.iter().filter(|record| known.get(&record.key).is_none()).count();
-        let are_keys = new.iter().all(|record| record.key.starts_with(keys::StoredKey::RECORDS));
-        if added > 0 && known.len() + added > RECORDS_MAX + if are_keys { KEYS_RESERVE } else { 0 } {
+        let (table, indexes) = (self.table(), lock(&self.indexes));
+        let added = new.iter().filter(|record| table.get(record.key()).is_none()).count();
+        let are_keys = new.iter().all(|record| record.key().starts_with(keys::StoredKey::RECORDS));
+        if added > 0 && table.count() + added > RECORDS_MAX + if are_keys { KEYS_RESERVE } else { 0 } {
             return Err(Full::Cluster);
         }
-        if let Some((own, all)) = new.first().and_then(|record| Some(known.owned_by(record.owner.as_deref()?)))
+        if let Some(owner) = new.first().and_then(Record::owner)
             && added > 0
-            && !fair::has_room(own, all, TENANTS_RECORDS_MAX)
+            && !fair::has_room(indexes.owned.get(owner).map_or(0, |own| *own), indexes.all_owned, TENANTS_RECORDS_MAX)
         {
             return Err(Full::Tenant);
         }
-        for record in new {
-            let replaced = known.get(&record.key);
-            record.version = (now.0.max(replaced.map_or(0, |replaced| replaced.version.0) + 1), writer.0);
-            if let Some(replaced) = replaced {
-                record.outlive(replaced);
-            }
-        }
+        new.iter_mut().for_each(|record| table.supersede(record, writer, now));
         Ok(())
     }
 
-    /// Takes records into memory. Returns those that were new, which must be [saved](Self::save).
-    pub fn merge(&self, mut records: Vec<Record>, now: Timestamp) -> Vec<Record> {
-        let mut tables = self.tables();
-        records.retain(|record| tables.merge(record, now));
-        records
-    }
-
-    /// Drops the records whose time has come.
-    pub fn forget(&self, now: Timestamp) {
-        let mut tables = self.tables();
-        for record in tables.records.forget(now) {
-            tables.unindex(&record);
-        }
-    }
-
-    /// Returns when the records are durable. After a failure, the next call saves them too.
-    pub async fn save(self: &Arc<Self>, new: Vec<Record>) -> io::Result<()> {
-        let (directory, _turn) = (self.clone(), self.writer.lock().await);
-        tokio::task::spawn_blocking(move || directory.save_blocking(&new)).await?
-    }
-
-    fn save_blocking(&self, new: &[Record]) -> io::Result<()> {
-        self.journal().map_or(Ok(()), |journal| journal.save(self, new, self.len()).map(drop))
-    }
-
-    /// Removes replaced records from the file. Call it well within [`REMEMBERED_FOR`]. Otherwise, damage to the line
-    /// with a deletion could revive a record after the other nodes have forgotten that deletion.
-    pub fn compact(&self) -> io::Result<()> {
-        self.journal().map_or(Ok(()), |journal| journal.compact(self, self.len()))
+    /// Takes records into memory, and returns those that were new. Only one thread may change the directory.
+    pub fn merge(&self, records: Vec<Record>, now: Timestamp) -> Vec<Record> {
+        self.store.merge(records, now, |_, changes| {
+            let mut indexes = lock(&self.indexes);
+            for Change { before, after } in changes {
+                before.iter().for_each(|record| indexes.remove(record));
+                after.iter().for_each(|record| indexes.add(record, now));
+            }
+            changes.iter().filter_map(|change| change.after.clone()).collect()
+        })
     }
 }
 
-impl Journaled for Directory {
-    fn journal(&self) -> Option<&Journal> {
-        self.journal.as_ref()
-    }
-
-    fn write_all(&self, draft: &mut Draft<'_>) -> io::Result<()> {
-        // Page by page, so that requests need not wait for the disk.
-        let mut from = Some(String::new());
-        while let Some((records, next)) = from.map(|key| self.page(&key)) {
-            records.iter().try_for_each(|record| draft.add(record))?;
-            from = next;
+/// As many records as are sent at once, and the key of the next.
+pub fn page(records: &mut dyn Iterator<Item = &Record>) -> (Vec<Record>, Option<String>) {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for record in records {
+        if bytes >= PAGE_BYTES {
+            return (page, Some(record.key().to_owned()));
         }
-        Ok(())
+        bytes += 2 * record.key().len() + 256;
+        page.push(record.clone());
     }
+    (page, None)
 }
 
 #[cfg(test)]

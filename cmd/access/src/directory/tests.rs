@@ -102,11 +102,10 @@ fn a_node_that_was_away_for_years_brings_back_nothing() {
     let (directory, key) = (empty(), [bans::RECORDS, "c"].concat());
     let years_later = Timestamp(0).after(100 * REMEMBERED_FOR);
     write(&directory, ban(BanKind::ClientId, "c", None));
-    let (old_copy, _) = directory.page("");
+    let (old_copy, _) = directory.read("", "", page);
     write(&directory, Record::deletion(key, Timestamp(0)));
     write(&directory, Record::new("brief".to_owned(), &true, Some(Timestamp(5))));
     write(&directory, Record::deletion("brief".to_owned(), Timestamp(0)));
-    directory.forget(years_later);
     assert!(directory.merge(old_copy, years_later).is_empty() && directory.bans().is_none());
-    assert_eq!(directory.len(), 1, "the deletion of a record that has ended anyway is forgotten");
+    assert_eq!(directory.table().count(), 1, "the deletion of a record that has ended anyway is forgotten");
 }

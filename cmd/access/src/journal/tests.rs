@@ -1,7 +1,7 @@
 //! Every cut and every flipped bit is noticed, and a torn write is not taken for damage.
 
 use super::*;
-use crate::directory::Record;
+use bifro_protocols::records::Record;
 use std::path::Path;
 
 /// As release 0.3 writes it.

@@ -104,7 +104,7 @@ impl Revocations {
         if remnant != Remnant::DelayedMessage && self.has_lost_ground(client) {
             return Some("the provider, key, issuer, audience or tenant_ca of this login was removed");
         }
-        let entry_of = |key: Key<'_>| self.accounts.snapshot().entry(&key.text()).cloned();
+        let entry_of = |key: Key<'_>| self.accounts.snapshot().get(&key.text()).cloned();
         let is_revoked = match client.credentials.proof {
             Proof::None | Proof::Database(_) | Proof::Provider(_) => false,
             Proof::User(hash) => {

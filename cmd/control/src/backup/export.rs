@@ -27,7 +27,7 @@ use crate::queues::{QueueKey, Queues};
 use crate::records::{RecordStore, replication};
 use crate::tenants::operations::existing;
 use crate::tenants::usage::{self, SaveUsage};
-use bifro_access::accounts::{Key, Snapshot};
+use bifro_access::accounts::Key;
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
 use bifro_api_types::backup::{
@@ -398,7 +398,7 @@ fn export_records(
     is_wanted: fn(&str) -> bool,
 ) -> (Vec<BackupEntry>, Option<String>) {
     let (records, next) = directory.read(prefix, from, directory::page);
-    (records.into_iter().filter(|record| is_wanted(&record.key)).map(entry).collect(), next)
+    (records.into_iter().filter(|record| is_wanted(record.key())).map(entry).collect(), next)
 }
 
 /// A page of the settings of one tenant, or of all plans and tenants.
@@ -426,13 +426,13 @@ async fn export_accounts(store: &RecordStore, from: &str, only: Option<&str>) ->
     }
     store.local.shards.pace().await;
     let (snapshot, mut entries) = (store.accounts.snapshot(), Entries::new());
-    let prefixes = only.map_or_else(|| vec![String::new()], |tenant| Snapshot::prefixes_of(tenant, clock::now()));
+    let prefixes = only.map_or_else(|| vec![String::new()], |tenant| snapshot.prefixes_of(tenant));
     for stored in prefixes.iter().flat_map(|prefix| snapshot.below(prefix, from)) {
         if entries.is_full() {
-            return (entries.all, Some(stored.text().to_owned()));
+            return (entries.all, Some(stored.key().to_owned()));
         }
         if let Some(value) =
-            stored.value().filter(|_| !stored.is_deleted() && !matches!(stored.key(), Some(Key::Gone(_))))
+            stored.value().filter(|_| !stored.is_deleted() && !matches!(stored.account(), Some(Key::Gone(_))))
         {
             entries.push(
                 BackupEntry::Record { key: usage::key_in_backup(&snapshot, stored), value, forget_at: None },
@@ -447,8 +447,9 @@ fn is_quota(key: &str) -> bool {
     key.rsplit('/').next().is_some_and(|setting| setting.starts_with("quota."))
 }
 
-fn entry(Record { key, value, forget_at, .. }: Record) -> BackupEntry {
-    BackupEntry::Record { key, value, forget_at }
+fn entry(record: Record) -> BackupEntry {
+    let value = record.value().unwrap_or_default();
+    BackupEntry::Record { key: record.key().to_owned(), value, forget_at: record.forget_at() }
 }
 
 /// Reads a page of the retained messages, from this tenant and topic on.

@@ -6,7 +6,7 @@
 //! So if dead letters have left meanwhile, the new ends of both logs are read too.
 
 use crate::Answer;
-use crate::queues::catalog::{BY_API, RECORDS, definition_in, stored_definition, without_secrets};
+use crate::queues::catalog::{BY_API, RECORDS, definition_in, without_secrets};
 use crate::queues::operations::connectors;
 use crate::queues::status::{Status, survey_whole};
 use crate::queues::{self, PartitionKey, QueueKey, Queues, note_of, read};
@@ -74,7 +74,7 @@ pub(crate) fn export_declarations(
     let keys =
         catalog.queues.range(from..).map(|(key, _)| key).filter(|key| only.is_none_or(|only| key.tenant == only));
     let mut declared =
-        keys.filter_map(|key| Some((key, stored_definition(&queues.store.directory, &key.record(BY_API))?)));
+        keys.filter_map(|key| Some((key, queues.store.directory.get::<Definition>(&key.record(BY_API))?)));
     let entry = |(key, definition): (&QueueKey, _)| BackupEntry::Record {
         key: key.record(BY_API),
         value: json!(without_secrets(&definition)),

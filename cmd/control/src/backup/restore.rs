@@ -174,7 +174,7 @@ impl Call for Import {
 }
 
 /// The entry that restores a user, a list of rules or a figure.
-fn account_of(snapshot: &Snapshot, key: &str, value: &Value) -> Answer<Option<accounts::AccountEntry>> {
+fn account_of(snapshot: &Snapshot, key: &str, value: &Value) -> Answer<Option<accounts::Record>> {
     match Key::parse(key).filter(|_| key.len() <= KEY_BYTES_MAX) {
         None | Some(Key::Gone(_) | Key::Logout { .. }) => {
             Err(Problem::invalid("key", "this is not a setting, a user, a list of rules, a ban or a key"))
@@ -206,7 +206,7 @@ async fn restore_page(queues: &Queues, page: RestoredPage) -> Answer<Changed> {
             }
             BackupEntry::Record { key, value, forget_at } => {
                 let is_revoked_here =
-                    key.starts_with(StoredKey::RECORDS) && queues.store.directory.deleted_at(&key).is_some();
+                    key.starts_with(StoredKey::RECORDS) && queues.store.directory.table().deleted_at(&key).is_some();
                 if !is_revoked_here {
                     records.push(Record::new(key, &value, forget_at));
                 }
@@ -232,7 +232,7 @@ async fn restore_page(queues: &Queues, page: RestoredPage) -> Answer<Changed> {
 
 /// Returns when the queues among the records get messages, because a later page may publish some.
 async fn restore_records(queues: &Queues, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
-    let declared = Vec::from_iter(records.iter().filter_map(|record| Some(QueueKey::parse(&record.key)?.0)));
+    let declared = Vec::from_iter(records.iter().filter_map(|record| Some(QueueKey::parse(record.key())?.0)));
     let unanswered = replication::write(&queues.store, records).await?;
     let outcomes = join_all(declared.iter().map(|key| queues::establish(queues, key))).await;
     // A node without a disk has no queues, and takes the rest of the backup.

@@ -8,6 +8,7 @@ use bifro_core::config::NodeConfig;
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
 use bifro_core::version::FeatureLevel;
+use bifro_protocols::{Members, Process};
 use bifro_swim::{Announcement, Status};
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -25,6 +26,10 @@ pub(crate) struct Member {
 }
 
 impl Member {
+    pub(crate) const fn process(&self) -> Process {
+        Process { id: self.id, nonce: self.nonce }
+    }
+
     fn of(remote: &Announcement) -> Self {
         let Announcement { id, nonce, duties, .. } = *remote;
         Self { id, nonce, keeps_retained: duties.roles.has(Roles::RETAIN), remote: Some(remote.clone()) }
@@ -114,6 +119,12 @@ impl Peers {
             }
         }
         (live, dead)
+    }
+
+    /// As [`Self::members`], for the protocols.
+    pub(crate) fn roster(&self) -> Members {
+        let (live, dead) = self.members();
+        Members { me: self.me().process(), live: live.iter().map(Member::process).collect(), absent: dead.len() }
     }
 
     /// As [`Self::members`], even if this node does not work. For calls that need no coordinator.

@@ -56,7 +56,7 @@ impl Files {
             return Ok(Self { store: store.clone(), journals: Vec::new(), spares_used: 0.into() });
         };
         let is_in_cluster = store.local.state.seeds.is_some();
-        let shared: [Arc<dyn Journaled>; 2] = [store.directory.clone(), store.accounts.clone()];
+        let shared: [Arc<dyn Journaled>; 2] = [store.directory.store.clone(), store.accounts.store.clone()];
         let refuse = |problem: String| LoadError::setting("node.data_dir", problem);
         let has_peers = || is_in_cluster && !is_only_member(dir);
         // Why the directory cannot be read is explained when the storage is opened.
@@ -114,7 +114,7 @@ impl Files {
 /// # Errors
 /// If a file cannot be moved.
 pub(crate) fn set_records_aside(store: &RecordStore) -> io::Result<Option<PathBuf>> {
-    let has_records = store.directory.len() > 0 || store.accounts.snapshot().len() > 0;
+    let has_records = store.directory.table().count() > 0 || store.accounts.snapshot().count() > 0;
     let Some(dir) = store.local.data_dir.as_deref().filter(|_| has_records) else { return Ok(None) };
     let aside = disk::new_subdirectory(dir, "before-joining")?;
     // The markers go first. A marker without its journal means damage.
@@ -145,7 +145,7 @@ pub(crate) async fn start(files: &Arc<Files>) {
             tokio::time::sleep(CHECK_INTERVAL).await;
             check(files.clone()).await;
             if step == 0 {
-                let directory = files.store.directory.clone();
+                let directory = files.store.directory.store.clone();
                 // After a failure, the next check writes the file, and logs the cause.
                 let _ = tokio::task::spawn_blocking(move || directory.compact()).await;
             }

@@ -2,15 +2,15 @@
 //! admits no client, refuses requests, and is no source for other nodes.
 
 use super::Files;
-use crate::Answer;
-use crate::calls::{Member, Peers};
+use crate::calls::Member;
 use crate::cells::Phase;
 use crate::local::tasks::join_all;
 use crate::local::{Local, PATIENCE};
-use crate::records::{RecordStore, accounts, replication};
+use crate::records::{RecordStore, replication};
 use bifro_access::disk::SALVAGE;
 use bifro_access::journal::Journaled;
 use bifro_core::roles::Roles;
+use bifro_protocols::records::{Shelf, Sources};
 use bifro_store::host::StorageCells;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,41 +18,20 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const ATTEMPTS_PER_WARNING: u32 = 60;
 
-/// What the other nodes with a disk have answered.
-#[derive(Debug)]
-struct Sources {
-    intact: usize,
-    damaged: usize,
-    silent: usize,
-}
-
-impl Sources {
-    /// One intact node is too few while another is silent: it may be new, or have been away.
-    const fn are_enough(&self) -> bool {
-        self.intact > 0 && self.silent == 0 || self.intact > self.damaged + self.silent + 1
-    }
-}
-
 fn is_source(member: &Member) -> bool {
     member.remote.as_ref().is_some_and(|it| !it.duties.roles.has(Roles::VOLATILE))
 }
 
-async fn refill<F>(peers: &Peers, owner: Arc<dyn Journaled>, fetch: impl Fn(Member) -> F)
-where
-    F: Future<Output = Answer<()>> + Send,
-{
+async fn refill(store: &RecordStore, shelf: Shelf) {
+    let owner = store.shelf(shelf).clone();
     if owner.damage().is_none() {
         return;
     }
-    let (mut live, dead) = peers.members();
+    let (mut live, dead) = store.peers.members();
     live.retain(is_source);
-    let mut sources = Sources { intact: 0, damaged: 0, silent: dead.len() };
-    for answer in join_all(live.into_iter().map(fetch)).await {
-        match answer {
-            Ok(()) => sources.intact += 1,
-            Err(problem) if problem.is_of_storage() => sources.damaged += 1,
-            Err(_) => sources.silent += 1,
-        }
+    let mut sources = Sources::new(dead.len());
+    for fetched in join_all(live.iter().map(|member| replication::fetch(store, member, shelf))).await {
+        sources.count(fetched);
     }
     let restore = move || owner.journal().map(|journal| journal.restore(&*owner));
     if sources.are_enough()
@@ -64,7 +43,7 @@ where
 
 /// Call it before the shards start.
 pub(crate) fn attach_storage(store: &RecordStore, cells: Arc<StorageCells>) {
-    cells.set_lacks_settings(store.directory.damage().is_some());
+    cells.set_lacks_settings(store.directory.store.damage().is_some());
     let outcome = store.local.state.storage.set(cells);
     assert!(outcome.is_ok(), "a node opens its storage once");
 }
@@ -72,16 +51,13 @@ pub(crate) fn attach_storage(store: &RecordStore, cells: Arc<StorageCells>) {
 /// Returns when the node may lead ranges. For that, the settings of one intact node are enough, because that node
 /// would lead with them too. To wait for all nodes would stop ranges that have a majority.
 pub(crate) async fn fetch_lost_settings(files: &Files) {
-    if files.store.directory.damage().is_none() {
+    if files.store.directory.store.damage().is_none() {
         return;
     }
     for attempt in (0..ATTEMPTS_PER_WARNING).cycle() {
         let sources = Vec::from_iter(files.store.peers.others().into_iter().filter(is_source));
-        if join_all(sources.iter().map(|member| replication::fetch(&files.store, member)))
-            .await
-            .iter()
-            .any(Result::is_ok)
-        {
+        let fetches = sources.iter().map(|member| replication::fetch(&files.store, member, Shelf::Directory));
+        if join_all(fetches).await.iter().any(Result::is_ok) {
             break;
         }
         warn(files, attempt);
@@ -94,14 +70,8 @@ pub(crate) async fn fetch_lost_settings(files: &Files) {
 pub(super) async fn run(files: &Files) {
     for attempt in (0..ATTEMPTS_PER_WARNING).cycle() {
         warn(files, attempt);
-        refill(&files.store.peers, files.store.directory.clone(), |member| async move {
-            replication::fetch(&files.store, &member).await
-        })
-        .await;
-        refill(&files.store.peers, files.store.accounts.clone(), |member| async move {
-            accounts::fetch(&files.store, &member).await
-        })
-        .await;
+        refill(&files.store, Shelf::Directory).await;
+        refill(&files.store, Shelf::Accounts).await;
         if files.damage().next().is_none() {
             return;
         }
@@ -111,7 +81,8 @@ pub(super) async fn run(files: &Files) {
 
 fn warn(files: &Files, attempt: u32) {
     for damage in files.damage().filter(|_| attempt == 0) {
-        let is_shared = [files.store.directory.damage(), files.store.accounts.damage()].contains(&Some(damage));
+        let is_shared =
+            [files.store.directory.store.damage(), files.store.accounts.store.damage()].contains(&Some(damage));
         let source = if is_shared { "the other nodes" } else { "admin.tenants_url" };
         tracing::warn!(
             "{damage}. This node serves no clients until it has the records from {source} again. If no intact \
@@ -129,16 +100,4 @@ async fn pause(local: &Local) {
         std::process::exit(0);
     }
     tokio::time::sleep(RETRY_PAUSE).await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_nodes_must_answer_unless_most_are_intact() {
-        let enough = |(intact, damaged, silent)| Sources { intact, damaged, silent }.are_enough();
-        assert_eq!([(1, 0, 0), (1, 1, 0), (3, 0, 1)].map(enough), [true; 3]);
-        assert_eq!([(0, 0, 0), (0, 2, 0), (1, 0, 1), (2, 1, 1)].map(enough), [false; 4]);
-    }
 }

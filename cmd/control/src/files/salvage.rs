@@ -17,8 +17,8 @@ pub fn run(dir: &Path, is_in_cluster: bool) -> io::Result<Vec<String>> {
     let accounts = Accounts::open(Some(dir), clock::now()).map_err(io::Error::other)?;
     let fetched = Saved::open(Some(dir)).map_err(io::Error::other)?;
     let owners: [(&dyn Journaled, _); 3] = [
-        (&directory, "API keys, bans, queues and the settings of tenants"),
-        (&accounts, "users and access rules"),
+        (&*directory.store, "API keys, bans, queues and the settings of tenants"),
+        (&*accounts.store, "users and access rules"),
         (&fetched, "the settings of tenants"),
     ];
     for (owner, contents) in owners {

@@ -11,6 +11,7 @@ use bifro_config::{self as config, Lines, Loaded, Source};
 use bifro_core::limits::FORWARDED_PAYLOAD_MAX;
 use bifro_core::settings::{QuotaLimits, TenantSettings};
 use bifro_events::logging::Overridden;
+use bifro_protocols::deletion::{DELETED, DELETING, SUSPENDED};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -18,12 +19,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockW
 /// Values by their key in `[tenant.NAME]`, such as `maximum_qos` or `quota.total_connections`.
 pub(crate) type Overrides = BTreeMap<String, Value>;
 
-/// The API keeps these marks among the settings of a tenant. The first suspends it.
-pub(crate) const DELETING: &str = "deleting";
+/// The API keeps this mark among the settings of a tenant, as it does those of a deletion.
 pub(crate) const CREATED_AT: &str = "created_at";
-/// Says that a deletion has left the setting [`SUSPENDED`], which keeps the name closed.
-pub(crate) const DELETED: &str = "deleted";
-pub(crate) const SUSPENDED: &str = "suspended";
 
 /// A key, and what is wrong with its value.
 type InvalidSetting = (String, String);

@@ -78,14 +78,9 @@ pub(crate) fn definition_in(value: &Value) -> serde_json::Result<Definition> {
     serde_json::from_slice(value.to_string().as_bytes())
 }
 
-/// The declaration with this key, unless it is withdrawn.
-pub(crate) fn stored_definition(directory: &Directory, record: &str) -> Option<Definition> {
-    definition_in(&directory.get(record)?).ok()
-}
-
 /// `None` for a withdrawal.
 pub(super) fn shape_of(declaration: &Record) -> Option<Shape> {
-    definition_in(&declaration.value).ok()?.shape().ok()
+    declaration.value::<Definition>()?.shape().ok()
 }
 
 /// The declaration that holds.
@@ -132,11 +127,11 @@ impl Known {
         let is_alone = local.state.seeds.is_none();
         let counts = |author: &str| author.parse().map_or(true, |node: NodeId| (node == NodeId(0)) == is_alone);
         let mut known = Self { stamp, ..Self::default() };
-        bifro_core::sort::by_key(&mut records, |record| record.written_at());
+        bifro_core::sort::by_key(&mut records, |record| record.version());
         for record in records {
-            known.revision = record.written_at();
-            if let Some((_, author)) = record.key.rsplit_once('/').filter(|(_, author)| counts(author))
-                && let Ok(definition) = definition_in(&record.value)
+            known.revision = record.version();
+            if let Some((_, author)) = record.key().rsplit_once('/').filter(|(_, author)| counts(author))
+                && let Some(definition) = record.value::<Definition>()
                 && let Ok(shape) = definition.shape()
             {
                 let declared_in = if author == BY_API { DeclaredIn::Api } else { DeclaredIn::File };
@@ -153,10 +148,10 @@ impl Known {
 impl Catalog {
     /// The catalog as of now. Only queues whose records have changed are parsed again.
     pub(super) fn renewed(&self, local: &Local, directory: &Directory) -> Self {
-        let digest = Some(directory.digest());
+        let digest = Some(directory.table().digest());
         let queues = directory.read(RECORDS, "", |all| {
             let mut records = HashMap::<_, Vec<_>>::new();
-            for (key, record) in all.filter_map(|record| Some((QueueKey::parse(&record.key)?.0, record))) {
+            for (key, record) in all.filter_map(|record| Some((QueueKey::parse(record.key())?.0, record))) {
                 records.entry(key).or_default().push(record);
             }
             let renew = |(key, records): (QueueKey, Vec<&Record>)| {
@@ -201,9 +196,9 @@ impl Catalog {
     /// A new node may start with an old file. So its first declaration counts as older than those of other files.
     /// Returns the oldest version of those, if the record is such a declaration.
     pub(super) fn gives_way_to(&self, directory: &Directory, record: &Record) -> Option<u64> {
-        let (key, _) = QueueKey::parse(&record.key).filter(|_| directory.version_of(&record.key) == 0)?;
+        let (key, _) = QueueKey::parse(record.key()).filter(|_| directory.table().version_of(record.key()) == 0)?;
         let nodes = self.queues.get(&key)?.authors.iter().filter(|author| *author != BY_API);
-        nodes.map(|node| directory.version_of(&key.record(node))).min()
+        nodes.map(|node| directory.table().version_of(&key.record(node))).min()
     }
 
     /// The records that make this node's declarations equal to its file, and withdraw those of removed nodes.
@@ -220,7 +215,7 @@ impl Catalog {
         let free = file.iter().filter(|(key, definition)| !self.is_name_taken(key, definition));
         let changed = free.filter_map(|(key, definition)| {
             let (record, shown) = (key.record(&me), without_secrets(definition));
-            (stored_definition(directory, &record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
+            (directory.get(&record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
         });
         withdrawn.chain(changed).collect()
     }

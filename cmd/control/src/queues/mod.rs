@@ -51,6 +51,7 @@ use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::timing::api::{QUEUE_REST_MAX, SHARD_TIMEOUT};
 use bifro_events::clock;
 use bifro_events::reports::Hooks;
+use bifro_protocols::records::Shelf;
 use bookmarks::Bookmarks;
 use catalog::Catalog;
 pub use catalog::QueueKey;
@@ -129,7 +130,7 @@ impl Follower for Queues {
     }
 
     fn note_records(&self, new: &[Record]) {
-        if new.iter().any(|record| record.key.starts_with(catalog::RECORDS)) {
+        if new.iter().any(|record| record.key().starts_with(catalog::RECORDS)) {
             self.wake.notify_one();
         }
     }
@@ -209,7 +210,7 @@ impl Queues {
     /// The catalog as of now.
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         let mut catalog = lock(&self.catalog);
-        if catalog.digest != Some(self.store.directory.digest()) {
+        if catalog.digest != Some(self.store.directory.table().digest()) {
             *catalog = Arc::new(catalog.renewed(&self.local, &self.store.directory));
         }
         catalog.clone()
@@ -340,7 +341,7 @@ async fn write_declarations(queues: &Arc<Queues>, file: &BTreeMap<QueueKey, Defi
             record.date_before(oldest);
         }
     }
-    replication::send(&queues.peers, records).await?;
+    replication::send(&queues.peers, Shelf::Directory, records).await?;
     if opens_now {
         spawn(opening::complete_after_reload(queues.clone()));
     }

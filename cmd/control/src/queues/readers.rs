@@ -1,8 +1,4 @@
-//! Which node reads a partition, and the readers of this node.
-//!
-//! The leader of a partition chooses its reader: itself if it can run the connector, and otherwise the first node that
-//! can. It repeats the choice in every round, and a reader ends when it is no longer chosen. That only keeps the nodes
-//! from competing. What makes a second reader harmless is the epoch that each reader claims from the partition.
+//! Drives the [choice](bifro_protocols::readers) of the node that reads a partition, and runs the readers of this node.
 
 use super::catalog::Catalog;
 use super::inlet::Publisher;
@@ -20,10 +16,11 @@ use bifro_api_types::queues::QueueState;
 use bifro_config::queues::Definition;
 use bifro_config::secrets;
 use bifro_connect::{Context, Deposed, Fault, Findings, Inlet, Limit, Partition, Plan, Sink};
-use bifro_core::ids::{NodeId, keyed_hash};
+use bifro_core::ids::NodeId;
 use bifro_core::metrics::Cell;
 use bifro_core::queue::{PartitionOp, PartitionOutcome};
-use bifro_core::timing::api::READER_CHOSEN_FOR;
+use bifro_protocols::Members;
+use bifro_protocols::readers::{Choice, candidates};
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -151,7 +148,7 @@ impl Partition for Link {
 struct Reader {
     link: Arc<Link>,
     definition: Definition,
-    chosen_at: Instant,
+    choice: Choice,
     task: JoinHandle<Result<(), Deposed>>,
 }
 
@@ -242,18 +239,19 @@ impl Call for RunReader {
 
     async fn run(self, queues: &Arc<Queues>) -> Answer<Option<Condition>> {
         let Some(definition) = queues.own_definition(&self.partition.queue()) else { return Ok(None) };
-        let (readers, leader) = (&queues.readers, NodeId(self.leader));
-        let mut running = lock(&readers.running);
-        if let Some(reader) = running.get_mut(&self.partition)
-            && (reader.link.leader.id, &reader.definition) == (leader, &definition)
-            && !reader.task.is_finished()
-        {
-            reader.chosen_at = Instant::now();
-            return Ok(Some(reader.link.condition()));
-        }
-        let Some(leader) = queues.peers.members().0.into_iter().find(|member| member.id == leader) else {
+        let Some(leader) = queues.peers.members().0.into_iter().find(|member| member.id.0 == self.leader) else {
             return Ok(None);
         };
+        let (readers, choice) = (&queues.readers, Choice::new(leader.process(), queues.local.clock.now()));
+        let mut running = lock(&readers.running);
+        if let Some(reader) = running.get_mut(&self.partition)
+            && reader.definition == definition
+            && !reader.task.is_finished()
+            && reader.choice.is_by(leader.process())
+        {
+            reader.choice = choice;
+            return Ok(Some(reader.link.condition()));
+        }
         let (faults, findings, letter_logged_at) = Default::default();
         let link = Arc::new(Link {
             queues: queues.clone(),
@@ -266,14 +264,19 @@ impl Call for RunReader {
         running.remove(&self.partition);
         let (task, condition) =
             (readers.runtime(&queues.local).spawn(read(link.clone(), definition.clone())), link.condition());
-        running.insert(self.partition, Reader { link, definition, chosen_at: Instant::now(), task });
+        running.insert(self.partition, Reader { link, definition, choice, task });
         Ok(Some(condition))
     }
 }
 
-/// Asks the reader of the last round first. If that fails, it asks this node, and then the others in an order that
-/// spreads the partitions over them.
-async fn choose(queues: &Queues, catalog: &Catalog, partition: &PartitionKey, mut members: Vec<&Member>) -> Condition {
+/// Asks the candidates in turn, until one can read the partition.
+async fn choose(
+    queues: &Queues,
+    catalog: &Catalog,
+    partition: &PartitionKey,
+    roster: &Members,
+    members: &[Member],
+) -> Condition {
     let key = partition.queue();
     match catalog.get(&key).map(|declared| declared.definition.connector()) {
         Some(Some(connector)) if connector.paused => return Condition::idle(QueueState::Paused, None),
@@ -288,9 +291,8 @@ async fn choose(queues: &Queues, catalog: &Catalog, partition: &PartitionKey, mu
         None => return Condition::idle(QueueState::Waiting, None),
     }
     let (before, name) = (lock(&queues.conditions).get(partition).and_then(|it| it.reader), partition.id.to_string());
-    let rank = |member: &Member| keyed_hash(member.id.0, &[key.tenant.as_bytes(), name.as_bytes()]);
-    members.sort_by_cached_key(|member| (member.remote.is_some(), Some(member.id.0) != before, rank(member)));
-    for member in members {
+    for candidate in candidates(roster, before.map(NodeId), &key.tenant, &name) {
+        let Some(member) = members.iter().find(|member| member.id == candidate.id) else { continue };
         let call = RunReader { partition: partition.clone(), leader: queues.local.node().0 };
         if let Ok(Some(condition)) = queues.peers.call(member, call).await {
             return condition;
@@ -301,13 +303,12 @@ async fn choose(queues: &Queues, catalog: &Catalog, partition: &PartitionKey, mu
 
 /// One round: chooses the readers of the partitions that this node leads, and ends readers that were not chosen.
 pub(super) async fn run(queues: &Queues, catalog: &Catalog, led: &Led) {
-    let (began, members) = (Instant::now(), queues.peers.members().0);
-    let choice = async |key: &PartitionKey| (key.clone(), choose(queues, catalog, key, members.iter().collect()).await);
+    let (began, roster, members) = (queues.local.clock.now(), queues.peers.roster(), queues.peers.members().0);
+    let choice = async |key: &PartitionKey| (key.clone(), choose(queues, catalog, key, &roster, &members).await);
     let conditions = join_limited(super::upkeep::AT_ONCE, led.partitions.keys().map(choice)).await;
     *lock(&queues.conditions) = conditions.into_iter().collect();
     lock(&queues.readers.running).retain(|partition, reader| {
         let is_current = queues.own_definition(&partition.queue()).as_ref() == Some(&reader.definition);
-        let is_remote = reader.link.leader.remote.is_some();
-        is_current && (reader.chosen_at >= began || is_remote && reader.chosen_at.elapsed() < READER_CHOSEN_FOR)
+        is_current && reader.choice.holds(roster.me.id, began, queues.local.clock.now())
     });
 }

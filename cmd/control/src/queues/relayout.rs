@@ -44,7 +44,7 @@ fn may_follow_other(queues: &Queues, shape: &Shape) -> bool {
     match catalog.get(&key) {
         Some(declared) => !declared.shape.has(shape.first),
         // A queue keeps its backlog if a file withdraws it, but not if the API deletes it.
-        None => catalog.revision(&key) > queues.store.directory.version_of(&key.record(BY_API)),
+        None => catalog.revision(&key) > queues.store.directory.table().version_of(&key.record(BY_API)),
     }
 }
 

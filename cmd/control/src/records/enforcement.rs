@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 fn names_in<'a>(prefix: &str, records: impl IntoIterator<Item = &'a Record>) -> BTreeSet<String> {
     records
         .into_iter()
-        .filter_map(|record| Some(record.key.strip_prefix(prefix)?.split_once('/')?.0.to_owned()))
+        .filter_map(|record| Some(record.key().strip_prefix(prefix)?.split_once('/')?.0.to_owned()))
         .collect()
 }
 
@@ -84,7 +84,7 @@ impl Enforcer {
     /// Puts in force what these new records have changed.
     pub(crate) async fn apply(&self, records: &[Record]) {
         self.announce_tenants(self.load(|prefix| names_in(prefix, records))).await;
-        if records.iter().any(|record| record.key.starts_with(bans::RECORDS)) {
+        if records.iter().any(|record| record.key().starts_with(bans::RECORDS)) {
             self.enforce_bans().await;
         }
     }
@@ -111,7 +111,7 @@ impl Enforcer {
     /// What the API has set for a tenant, or for a plan.
     pub(crate) fn overrides_of(&self, prefix: &str, name: &str) -> Overrides {
         let prefix = format!("{prefix}{name}/");
-        let pair = |record: &Record| (record.key[prefix.len()..].to_owned(), record.value.clone());
+        let pair = |record: &Record| (record.key()[prefix.len()..].to_owned(), record.value().unwrap_or_default());
         self.directory.read(&prefix, "", |records| records.map(pair).collect())
     }
 

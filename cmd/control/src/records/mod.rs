@@ -2,19 +2,23 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`replication`], [`accounts`] | keep the records of all nodes equal |
+//! | [`replication`], `v0_5` | write records on all nodes, and fetch them |
+//! | [`freshness`] | decides when to fetch, and what waits for that |
+//! | [`accounts`] | changes users and rules, within the limits of their tenant |
 //! | `enforcement` | puts them in force on the shards |
 //! | `pauses` | notices when this node may have missed writes |
 
 pub mod accounts;
 pub(crate) mod enforcement;
+pub mod freshness;
 pub(crate) mod pauses;
 pub mod replication;
+mod v0_5;
 
 use self::accounts::Writers;
 use self::enforcement::Enforcer;
+use self::freshness::Freshness;
 use self::pauses::Pauses;
-use self::replication::Freshness;
 use crate::Answer;
 use crate::calls::{Peers, Served, joined};
 use crate::local::Local;
@@ -23,8 +27,10 @@ use bifro_access::auth::LoadError;
 use bifro_access::directory::{Directory, Record};
 use bifro_access::journal::Journaled;
 use bifro_access::revocations::Revocations;
+use bifro_access::store::Store;
 use bifro_api_types::Problem;
 use bifro_events::clock;
+use bifro_protocols::records::{Shelf, Table};
 use bifro_transport::clock::Clock;
 use std::sync::{Arc, OnceLock};
 
@@ -86,6 +92,19 @@ impl RecordStore {
         })
     }
 
+    pub(crate) fn shelf(&self, shelf: Shelf) -> &Arc<Store> {
+        match shelf {
+            Shelf::Directory => &self.directory.store,
+            Shelf::Accounts => &self.accounts.store,
+        }
+    }
+
+    /// Fails unless other nodes may rely on the table.
+    pub(crate) fn intact_table(&self, shelf: Shelf) -> Answer<Arc<Table>> {
+        let store = self.shelf(shelf);
+        store.damage().map_or_else(|| Ok(store.table()), |damage| Err(Problem::storage(damage)))
+    }
+
     pub(crate) fn set_followers(&self, followers: Vec<Arc<dyn Follower>>) {
         let outcome = self.followers.set(followers);
         assert!(outcome.is_ok(), "the parts are assembled once");
@@ -97,10 +116,5 @@ impl RecordStore {
 }
 
 pub(crate) fn calls(store: &Arc<RecordStore>) -> Vec<Served> {
-    joined([accounts::calls(store), replication::calls(store)])
-}
-
-/// Fails unless other nodes may rely on these records.
-fn check_source(owner: &dyn Journaled) -> Answer<()> {
-    owner.damage().map_or(Ok(()), |damage| Err(Problem::storage(damage)))
+    joined([replication::calls(store), v0_5::calls(store)])
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A pause is measured from the last check, so this thread checks as often as a shard does.
-pub(crate) const CHECK_INTERVAL: Duration = ROUTE_LEASE_RENEWAL;
+const CHECK_INTERVAL: Duration = ROUTE_LEASE_RENEWAL;
 
 /// The detector, and the number of long pauses that it has found. None until [`watch`] begins.
 #[derive(Debug)]

@@ -53,7 +53,7 @@ pub async fn list_bans(
     let (from, now): (String, _) =
         (store.local.cursors.read("bans", paging.cursor.as_deref())?.unwrap_or_default(), clock::now());
     store.directory.read(&prefix, &from, |records| {
-        let mut bans = records.filter_map(|record| Some((&record.key, in_force(record, now)?)));
+        let mut bans = records.filter_map(|record| Some((record.key(), in_force(record, now)?)));
         let items = bans.by_ref().take(paging.limit()).map(|(_, ban)| ban).collect();
         Ok(store.local.cursors.page("bans", items, bans.next().map(|(key, _)| key)))
     })

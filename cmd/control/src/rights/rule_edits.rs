@@ -72,7 +72,7 @@ impl Call for EditRules {
         let Self { who, tenant, rules: given, edit } = self;
         let key = key_of(&who, &tenant, given.scope, given.name.as_deref())?;
         let writing = Writing::begin(store, &tenant).await?;
-        let list: Option<Vec<String>> = writing.snapshot.entry(&key.text()).and_then(|entry| entry.value());
+        let list: Option<Vec<String>> = writing.snapshot.get(&key.text()).and_then(|entry| entry.value());
         let list = match edit {
             Edit::Add => {
                 check_rules(&given)?.check_meaning(&tenant)?;

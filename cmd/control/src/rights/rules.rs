@@ -35,10 +35,10 @@ pub async fn list_rules(
     let (mut items, mut bytes) = (Vec::new(), 0);
     for entry in snapshot.below(&prefix, &from) {
         if items.len() == paging.limit() || bytes >= PAGE_BYTES {
-            return Ok(store.local.cursors.page("rules", items, Some(entry.text())));
+            return Ok(store.local.cursors.page("rules", items, Some(entry.key())));
         }
         bytes += entry.bytes();
-        if let (Some(Key::Rules { tenant, scope, name }), Some(rules)) = (entry.key(), entry.value()) {
+        if let (Some(Key::Rules { tenant, scope, name }), Some(rules)) = (entry.account(), entry.value()) {
             let name = (!name.is_empty()).then(|| name.to_owned());
             items.push(Rules { tenant: tenant.to_owned(), scope, name, rules, changed_at: Timestamp(entry.version()) });
         }
@@ -90,7 +90,7 @@ pub async fn delete_rules(store: Arc<RecordStore>, who: Principal, query: RulesQ
     let tenant = &who.tenant(query.tenant)?;
     let key = key_of(&who, tenant, query.scope, query.name.as_deref())?;
     let writing = Writing::begin(&store, tenant).await?;
-    if writing.snapshot.entry(&key.text()).is_none_or(|entry| entry.is_deleted()) {
+    if writing.snapshot.get(&key.text()).is_none_or(|entry| entry.is_deleted()) {
         return Err(Problem::not_found(format!("the tenant {tenant:?} has no such list of rules")));
     }
     let deletion = writing.snapshot.stamp(key, &(), clock::now());

@@ -6,7 +6,7 @@ use crate::cells::Phase;
 use crate::local::Local;
 use crate::records::RecordStore;
 use crate::records::accounts::{Writing, at_writer};
-use bifro_access::accounts::{AccountEntry, Key};
+use bifro_access::accounts::{Key, Record};
 use bifro_access::auth::users::{DisabledBy, StoredUser, generate_secret};
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
@@ -77,7 +77,7 @@ fn one(
     row: UserRow,
     keep_old: Duration,
     is_new: bool,
-) -> Answer<AccountEntry> {
+) -> Answer<Record> {
     let (Writing { tenant, snapshot, .. }, name) = (writing, &row.user.clone());
     let before = match (snapshot.user(tenant, name), is_new) {
         (Some(_), true) => return Err(Problem::conflict(format!("the tenant has a user {name:?} already")).at("user")),
@@ -101,7 +101,7 @@ async fn many(
     rows: Vec<UserRow>,
     generate_secrets: bool,
     outcome: &mut UsersImported,
-) -> Answer<Vec<AccountEntry>> {
+) -> Answer<Vec<Record>> {
     let mut entries = Vec::new();
     for (at, mut row) in rows.into_iter().enumerate() {
         let (name, here) = (row.user.clone(), in_row(at, row.line));
@@ -124,13 +124,13 @@ async fn many(
 }
 
 /// The entries that delete a user and its rules.
-fn deletions(Writing { tenant, snapshot, .. }: &Writing<'_>, who: &Principal, name: &str) -> Answer<Vec<AccountEntry>> {
+fn deletions(Writing { tenant, snapshot, .. }: &Writing<'_>, who: &Principal, name: &str) -> Answer<Vec<Record>> {
     let user = snapshot.user(tenant, name).ok_or_else(|| missing(tenant, name))?;
     if who.tenant.is_some() && user.disabled == Some(DisabledBy::Platform) {
         return Err(locked());
     }
     let keys = [Key::User { tenant, name }, Key::Rules { tenant, scope: RuleScope::User, name }];
-    let stored = keys.into_iter().filter(|key| snapshot.entry(&key.text()).is_some());
+    let stored = keys.into_iter().filter(|key| snapshot.get(&key.text()).is_some());
     Ok(stored.map(|key| snapshot.stamp(key, &(), clock::now())).collect())
 }
 

@@ -9,7 +9,7 @@ use crate::messages::delayed::publishers::{after_new_password, after_new_rules, 
 use crate::records::RecordStore;
 use crate::tenants::deletion;
 use bifro_access::accounts::sheet::{self, SUPERUSER_ROLE};
-use bifro_access::accounts::{AccountEntry, Key, Snapshot, hashing};
+use bifro_access::accounts::{Key, Record, Snapshot, hashing};
 use bifro_access::auth::hash::salt_of;
 use bifro_access::auth::users::{DisabledBy, StoredUser, is_generated, is_weak};
 use bifro_access::turns::FairTurns;
@@ -45,8 +45,8 @@ impl Users {
     }
 }
 
-fn shown(entry: &AccountEntry, with_hash: bool) -> Option<User> {
-    let Key::User { tenant, name } = entry.key()? else { return None };
+fn shown(entry: &Record, with_hash: bool) -> Option<User> {
+    let Key::User { tenant, name } = entry.account()? else { return None };
     let user: StoredUser = entry.value()?;
     let old_password_until = user.kept(clock::now()).map(|(_, until)| *until).max();
     let StoredUser { hash, roles, disabled, .. } = user;
@@ -84,13 +84,12 @@ pub async fn list_users(
         .filter_map(|entry| shown(entry, with_hashes))
         .take(paging.limit())
         .collect();
-    Ok(store.local.cursors.page("users", items, entries.next().map(AccountEntry::text)))
+    Ok(store.local.cursors.page("users", items, entries.next().map(Record::key)))
 }
 
 pub async fn show_user(store: Arc<RecordStore>, who: Principal, query: UserQuery) -> Answer<User> {
     let (tenant, name) = (&who.tenant(query.tenant)?, &query.user);
-    let found =
-        store.accounts.snapshot().entry(&Key::User { tenant, name }.text()).and_then(|entry| shown(entry, false));
+    let found = store.accounts.snapshot().get(&Key::User { tenant, name }.text()).and_then(|entry| shown(entry, false));
     found.ok_or_else(|| missing(tenant, name))
 }
 

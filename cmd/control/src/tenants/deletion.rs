@@ -1,32 +1,17 @@
-//! Deletes a tenant with everything that it has.
-//!
-//! ```text
-//! mark it, which suspends it ─► sessions, messages, queues ─► users, rules, usage ─► keys, bans, settings,
-//! the mark
-//! ```
-//! The name stays suspended until the tenant is created again. Otherwise its tokens and certificates would log in,
-//! without the deleted rules.
-//!
-//! Every step can be repeated, and the mark goes last. So any node can go on with a deletion that was interrupted.
-//!
-//! Another node may finish first, and then the name may have a new owner. So before each step, a node asks a majority
-//! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
+//! Drives the [deletion](bifro_protocols::deletion) of a tenant, and erases its sessions, messages and queues.
 
 use crate::Answer;
 use crate::calls::walk::{self, Part, no_leader};
-use crate::calls::{Answers, Call, Peers};
+use crate::calls::{Call, Peers};
 use crate::clients::selector::session_key;
 use crate::clients::sessions::{operate, scan_range};
 use crate::local::tasks::{join_all, spawn};
-use crate::messages::delayed::walk::{Place, READ_AT_ONCE, Step};
+use crate::messages::delayed::walk::{Place, READ_AT_ONCE, Step as WalkStep};
 use crate::messages::retained::{ReadRetained, clear_retained, retain_nodes};
-use crate::policies::{DELETED, DELETING, SUSPENDED};
 use crate::queues::Queues;
 use crate::queues::operations::erase_queues;
-use crate::records::{RecordStore, accounts, replication};
-use bifro_access::accounts::Key;
+use crate::records::{RecordStore, replication};
 use bifro_access::directory::keys::StoredKey;
-use bifro_access::directory::{Record, SETTINGS, bans};
 use bifro_access::lock;
 use bifro_api_types::clients::ClientName;
 use bifro_api_types::tenants::TenantDeletion;
@@ -35,6 +20,8 @@ use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionOp, SessionOutcome};
 use bifro_core::client::ClientInfo;
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, WORK_TIMEOUT};
 use bifro_events::clock;
+use bifro_protocols::deletion::{self, Deletion, RETRY_PAUSE, Step, mark_of};
+use bifro_protocols::records::Shelf;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -43,15 +30,9 @@ use tokio::sync::watch;
 
 /// How long the deletion of a user waits for the end of its sessions.
 const USER_WAIT: Duration = Duration::from_secs(3);
-/// The pause after a step has failed, and before the check that nothing has come late.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Ranges whose sessions are erased at one time.
 const RANGES_AT_ONCE: usize = 8;
-
-/// The value of the mark. With it, a node of release 0.5 leaves the name suspended too.
-const KEEP_CLOSED: &str = "keep_closed";
 
 calls! { RecordStore: EraseSessions = "erase_sessions", ReadMark = "read_deletion_mark" }
 
@@ -68,15 +49,6 @@ impl Deletions {
     }
 }
 
-fn mark_of(tenant: &str) -> String {
-    format!("{SETTINGS}{tenant}/{DELETING}")
-}
-
-/// The keys of the records that keep the name of a deleted tenant closed.
-pub(crate) fn closure_of(tenant: &str) -> [String; 2] {
-    [SUSPENDED, DELETED].map(|key| format!("{SETTINGS}{tenant}/{key}"))
-}
-
 /// Asks a node for the version of a tenant's mark, if that mark is deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ReadMark(String);
@@ -86,7 +58,7 @@ impl Call for ReadMark {
     type Answer = Option<u64>;
 
     async fn run(self, store: &Arc<RecordStore>) -> Answer<Option<u64>> {
-        Ok(store.directory.deleted_at(&mark_of(&self.0)))
+        Ok(store.intact_table(Shelf::Directory)?.deleted_at(&mark_of(&self.0)))
     }
 }
 
@@ -106,12 +78,8 @@ impl Erasure<'_> {
         if let Some(user) = self.user {
             return Ok(self.store.accounts.snapshot().user(self.tenant, user).is_none());
         }
-        let Answers { answers, unanswered } = self.store.peers.call_all(ReadMark(self.tenant.to_owned())).await;
-        let is_over = answers.iter().any(|(_, deleted_at)| deleted_at.is_some_and(|at| at > self.mark));
-        match unanswered.first() {
-            Some(silent) if !is_over && unanswered.len() >= answers.len() => Err(Problem::unavailable(&silent.reason)),
-            _ => Ok(!is_over),
-        }
+        let (answers, unanswered) = self.store.peers.call_all(ReadMark(self.tenant.to_owned())).await.split();
+        deletion::goes_on(self.mark, &Vec::from_iter(answers), &unanswered)
     }
 }
 
@@ -142,7 +110,7 @@ pub(crate) async fn erase_user(store: &Arc<RecordStore>, tenant: String, user: S
 /// Begins a deletion or goes on with it, and waits for a while.
 pub(crate) async fn delete(deletions: &Arc<Deletions>, tenant: String) -> Answer<TenantDeletion> {
     if !deletions.store.local.policies.is_deleting(&tenant) {
-        replication::write(&deletions.store, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
+        replication::write(&deletions.store, vec![deletion::mark(&tenant)]).await?;
     }
     let mut progress = resume(deletions, tenant);
     let _ = tokio::time::timeout(WORK_TIMEOUT, progress.wait_for(|progress| progress.done)).await;
@@ -163,17 +131,10 @@ fn resume(deletions: &Arc<Deletions>, tenant: String) -> watch::Receiver<TenantD
     let begin = |tenant: &String| {
         let (deletions, tenant, (report, progress)) =
             (deletions.clone(), tenant.clone(), watch::channel(TenantDeletion::default()));
-        let mark = deletions.store.directory.version_of(&mark_of(&tenant));
+        let mark = deletions.store.directory.table().version_of(&mark_of(&tenant));
         spawn(async move {
-            let unanswered = loop {
-                match erase(&deletions.queues, &Erasure { store: &deletions.store, tenant: &tenant, user: None, mark })
-                    .await
-                {
-                    Ok(unanswered) => break unanswered,
-                    Err(problem) => report.send_modify(|progress| progress.waiting_for = Some(problem.detail)),
-                }
-                tokio::time::sleep(RETRY_PAUSE).await;
-            };
+            let erasure = Erasure { store: &deletions.store, tenant: &tenant, user: None, mark };
+            let unanswered = run(&deletions.queues, &erasure, &report).await;
             lock(&deletions.running).remove(&tenant);
             report.send_replace(TenantDeletion { done: true, waiting_for: None, unanswered });
         });
@@ -182,41 +143,47 @@ fn resume(deletions: &Arc<Deletions>, tenant: String) -> watch::Receiver<TenantD
     running.entry(tenant).or_insert_with_key(begin).clone()
 }
 
-async fn erase(queues: &Arc<Queues>, erasure: &Erasure<'_>) -> Answer<Vec<Unanswered>> {
+/// Returns when the deletion is finished, with the nodes that get its last records later.
+async fn run(queues: &Arc<Queues>, erasure: &Erasure<'_>, report: &watch::Sender<TenantDeletion>) -> Vec<Unanswered> {
     let &Erasure { store, tenant, .. } = erasure;
-    // What the last clients have sent may still be on its way, so the last pass must be a second one that finds
-    // nothing.
-    for pass in 0.. {
-        let delayed = erase_delayed(&store.peers, erasure).await?;
-        let erased = delayed + erase_sessions(erasure).await? + erase_retained(&store.peers, erasure).await?;
-        let queued = if erasure.goes_on().await? { erase_queues(queues, tenant).await? } else { 0 };
-        if erased + queued == 0 && pass > 0 {
-            break;
-        }
-        tokio::time::sleep(SETTLE_PAUSE).await;
+    let (mut deletion, mut step) = (Deletion::new(tenant.to_owned()), Step::Erase(Duration::ZERO));
+    let mut unanswered = Vec::new();
+    loop {
+        let next = match step {
+            Step::Erase(pause) => {
+                tokio::time::sleep(pause).await;
+                erase(queues, erasure).await.map(|count| deletion.handle_erased(count))
+            }
+            Step::ReadTables => {
+                let (directory, now) = (&store.directory, clock::now());
+                let revocations = StoredKey::revoke_tenant(directory, tenant, now);
+                let tables = [&*directory.table(), &*store.accounts.store.table()];
+                Ok(deletion.handle_tables(tables, revocations, store.local.node(), now))
+            }
+            Step::Ask => erasure.goes_on().await.map(|goes_on| deletion.handle_answer(goes_on)),
+            Step::Write(shelf, records) => replication::send(&store.peers, shelf, records).await.map(|missed| {
+                unanswered = missed;
+                deletion.handle_written()
+            }),
+            Step::Done => return unanswered,
+        };
+        step = next.unwrap_or_else(|problem| {
+            report.send_modify(|progress| progress.waiting_for = Some(problem.detail));
+            deletion.handle_failure()
+        });
     }
-    // Both are made before the question, so that they cannot hit what a new owner writes after it.
-    let now = clock::now();
-    let gone = store.accounts.snapshot().stamp(Key::Gone(tenant), &true, now);
-    // A revoked key is never forgotten.
-    let keys = store.directory.keys(|keys| keys.ids_of(tenant));
-    let mut records: Vec<_> = keys.iter().map(|id| Record::new(StoredKey::record(id), &(), None)).collect();
-    records.extend(StoredKey::end_logins(&store.directory, now, |login| login.tenant.as_deref() == Some(tenant)));
-    for prefix in [bans::RECORDS, SETTINGS].map(|kind| format!("{kind}{tenant}/")) {
-        store
-            .directory
-            .read(&prefix, "", |all| records.extend(all.map(|record| Record::deletion(record.key.clone(), now))));
+}
+
+/// One pass over the tenant's data. Returns how much it has found.
+async fn erase(queues: &Arc<Queues>, erasure: &Erasure<'_>) -> Answer<usize> {
+    let peers = &erasure.store.peers;
+    let mut count = erase_delayed(peers, erasure).await?;
+    count += erase_sessions(erasure).await?;
+    count += erase_retained(peers, erasure).await?;
+    if erasure.goes_on().await? {
+        count += erase_queues(queues, erasure.tenant).await?;
     }
-    let closure = closure_of(tenant);
-    records.retain(|record| !closure.contains(&record.key));
-    // It must be in force before the mark goes.
-    records.splice(..0, closure.map(|key| Record::new(key, &true, None)));
-    replication::stamp(store, &mut records, clock::now())?;
-    if !erasure.goes_on().await? {
-        return Ok(Vec::new());
-    }
-    accounts::write(store, vec![gone]).await?;
-    replication::send(&store.peers, records).await
+    Ok(count)
 }
 
 async fn erase_sessions(erasure: &Erasure<'_>) -> Answer<usize> {
@@ -291,13 +258,14 @@ impl Call for EraseSessions {
 
 /// Cancels all that a tenant has. Returns how many it has found.
 async fn erase_delayed(peers: &Peers, erasure: &Erasure<'_>) -> Answer<usize> {
-    let first = Step { tenant: erasure.tenant.to_owned(), limit: READ_AT_ONCE, cancels: true, ..Step::default() };
+    let first =
+        WalkStep { tenant: erasure.tenant.to_owned(), limit: READ_AT_ONCE, cancels: true, ..WalkStep::default() };
     let (mut next, mut count) = (Some(Place::default()), 0);
     while let Some(from) = next {
         if !erasure.goes_on().await? {
             return Ok(0);
         }
-        let found = Step { from, ..first.clone() }.take(peers).await?;
+        let found = WalkStep { from, ..first.clone() }.take(peers).await?;
         (count, next) = (count + found.messages.len(), found.next);
     }
     Ok(count)

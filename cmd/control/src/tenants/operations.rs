@@ -7,7 +7,7 @@ use crate::calls::Call;
 use crate::inserted;
 use crate::keys::Permissions;
 use crate::local::Local;
-use crate::policies::{CREATED_AT, Overrides, SUSPENDED, flatten, was_deleted};
+use crate::policies::{CREATED_AT, Overrides, flatten, was_deleted};
 use crate::records::{RecordStore, replication};
 use bifro_access::accounts::Accounts;
 use bifro_access::directory::{Record, SETTINGS, bans};
@@ -20,6 +20,7 @@ use bifro_api_types::tenants::{
 use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::settings::Resource;
 use bifro_events::clock;
+use bifro_protocols::deletion::{SUSPENDED, closure_of};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,9 +74,9 @@ pub async fn create_tenant(store: Arc<RecordStore>, who: Principal, new: NewTena
     let tenant = who.tenant(Some(new.tenant))?;
     let mut records = checked_records(&store, &tenant, flatten(new.settings))?;
     if store.local.policies.is_deleted(&tenant) {
-        for key in deletion::closure_of(&tenant) {
+        for key in closure_of(&tenant) {
             // The tenant may be created with `suspended`.
-            if records.iter().all(|record| record.key != key) {
+            if records.iter().all(|record| record.key() != key) {
                 records.push(Record::deletion(key, clock::now()));
             }
         }

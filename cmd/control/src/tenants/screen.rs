@@ -28,7 +28,7 @@ impl UnknownTenants {
     }
 
     fn are_refused(&self, accounts: &Snapshot) -> bool {
-        let (digests, mut verdict) = ([self.store.directory.digest(), accounts.digest()], lock(&self.verdict));
+        let (digests, mut verdict) = ([self.store.directory.table().digest(), accounts.digest()], lock(&self.verdict));
         match *verdict {
             Some((known, are_refused)) if known == digests => are_refused,
             _ => {
@@ -47,7 +47,7 @@ impl UnknownTenants {
 
 /// Whether a tenant is in use that no operator has set up.
 fn has_implicit(store: &RecordStore, accounts: &Snapshot) -> bool {
-    let with_usage = accounts.below(Key::TOTALS, "").filter_map(|entry| Some(entry.key()?.tenant()));
+    let with_usage = accounts.below(Key::TOTALS, "").filter_map(|entry| Some(entry.account()?.tenant()));
     let on_this_node = store.local.registry.all();
     let mut in_use = with_usage.chain(on_this_node.iter().map(|tenant| &*tenant.name));
     in_use.any(|tenant| !is_set_up(store, tenant) && accounts.gone_at(tenant) == 0)

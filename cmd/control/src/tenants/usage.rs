@@ -8,14 +8,15 @@ use crate::Answer;
 use crate::calls::Call;
 use crate::local::Local;
 use crate::local::tasks::spawn;
-use crate::records::accounts::{self, Merge};
+use crate::records::replication::{self, Merge};
 use crate::records::{Follower, RecordStore};
-use bifro_access::accounts::{AccountEntry, Accounts, Key, Snapshot, day_of};
+use bifro_access::accounts::{Accounts, Key, Record, Snapshot, day_of};
 use bifro_access::lock;
 use bifro_api_types::tenants::Figures;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_events::clock;
+use bifro_protocols::records::Shelf;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -86,7 +87,7 @@ impl Follower for Meter {
 /// This node's total for a tenant, and the traffic that is not in it yet.
 fn unsaved(local: &Local, snapshot: &Snapshot, tenant: &str, counted: Traffic) -> (Traffic, Traffic) {
     let key = Key::Total { tenant, node: &local.node().to_string() }.text();
-    let total: Total = snapshot.entry(&key).and_then(|entry| entry.value()).unwrap_or_default();
+    let total: Total = snapshot.get(&key).and_then(|entry| entry.value()).unwrap_or_default();
     let saved = if total.process == local.nonce() { total.counted } else { Traffic::default() };
     (total.traffic, std::array::from_fn(|at| counted[at].saturating_sub(saved[at])))
 }
@@ -105,7 +106,7 @@ pub(crate) fn with_earlier(local: &Local, accounts: &Accounts, tenant: &str, fig
 pub(crate) fn with_absent(accounts: &Accounts, tenant: &str, figures: Figures, answered: &[String]) -> Figures {
     let (snapshot, prefix) = (accounts.snapshot(), Key::Total { tenant, node: "" }.text());
     let absent =
-        snapshot.below(&prefix, "").filter(|entry| !answered.iter().any(|node| *node == entry.text()[prefix.len()..]));
+        snapshot.below(&prefix, "").filter(|entry| !answered.iter().any(|node| *node == entry.key()[prefix.len()..]));
     with_traffic(
         figures,
         absent
@@ -120,21 +121,21 @@ fn lifetime_of(snapshot: &Snapshot, tenant: &str) -> String {
 }
 
 /// In a backup, the key of a figure ends with the lifetime in which it was counted.
-pub(crate) fn key_in_backup(snapshot: &Snapshot, entry: &AccountEntry) -> String {
-    match entry.key() {
+pub(crate) fn key_in_backup(snapshot: &Snapshot, entry: &Record) -> String {
+    match entry.account() {
         Some(Key::Total { tenant, node } | Key::Usage { tenant, node, .. }) if !node.contains('@') => {
-            entry.text().to_owned() + &lifetime_of(snapshot, tenant)
+            entry.key().to_owned() + &lifetime_of(snapshot, tenant)
         }
-        _ => entry.text().to_owned(),
+        _ => entry.key().to_owned(),
     }
 }
 
 /// The entry that restores a figure. One of another lifetime keeps its key, and so adds up like that of a lost node.
 /// A figure that the cluster has stays, so it neither falls nor counts twice.
-pub(crate) fn restored(snapshot: &Snapshot, key: Key<'_>, value: &Value) -> Option<AccountEntry> {
+pub(crate) fn restored(snapshot: &Snapshot, key: Key<'_>, value: &Value) -> Option<Record> {
     let text = key.text();
     let text = text.strip_suffix(&lifetime_of(snapshot, key.tenant())).unwrap_or(&text);
-    let key = Key::parse(text).filter(|_| snapshot.entry(text).is_none())?;
+    let key = Key::parse(text).filter(|_| snapshot.get(text).is_none())?;
     Some(match Total::deserialize(value) {
         // The process may still run, but its counters were reset.
         Ok(Total { traffic, .. }) => snapshot.stamp(key, &Total { traffic, ..Total::default() }, clock::now()),
@@ -188,15 +189,16 @@ async fn save(meter: &Meter, tenants: &[Arc<TenantCtx>], day: u32) {
             }
             if used != DayUsage::default() {
                 let key = Key::Usage { day, tenant, node };
-                let before: DayUsage = snapshot.entry(&key.text()).and_then(|entry| entry.value()).unwrap_or_default();
+                let before: DayUsage = snapshot.get(&key.text()).and_then(|entry| entry.value()).unwrap_or_default();
                 entries.push(snapshot.stamp(key, &sum(before, used), now));
             }
         }
         if !entries.is_empty() {
             // The own disk comes first, so that the next process never goes on from a lower figure than others have.
-            let _ = Merge(entries.clone()).run(&meter.store).await;
+            let merge = Merge(Shelf::Accounts, entries);
+            let _ = meter.store.peers.call_here(merge.clone()).await;
             drop(saving);
-            accounts::spread(&meter.store.peers, &entries).await;
+            replication::spread(&meter.store.peers, &merge).await;
         }
     }
 }

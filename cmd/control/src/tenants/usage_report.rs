@@ -43,10 +43,10 @@ impl Selection {
             let of_tenant = |tenant| Key::Usage { day, tenant, node: "" }.text();
             let prefix = self.tenant.as_deref().map_or_else(|| Key::of_day(day), of_tenant);
             let mut entries =
-                snapshot.below(&prefix, from).filter_map(|entry| Some((entry.key()?.tenant(), entry))).peekable();
+                snapshot.below(&prefix, from).filter_map(|entry| Some((entry.account()?.tenant(), entry))).peekable();
             while let Some(&(tenant, entry)) = entries.peek() {
                 if rows.len() == limit {
-                    return (rows, Some((day, entry.text().to_owned())));
+                    return (rows, Some((day, entry.key().to_owned())));
                 }
                 let nodes = std::iter::from_fn(|| entries.next_if(|(next, _)| *next == tenant));
                 rows.push(row(

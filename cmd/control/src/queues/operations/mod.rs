@@ -23,6 +23,7 @@ use bifro_connect::ConfigError;
 use bifro_core::jobs::NEEDS_MAXIMUM_QOS_1;
 use bifro_core::queue::{LogKind, PartitionOp, PartitionOutcome, QueueSelector};
 use bifro_events::clock;
+use bifro_protocols::records::Shelf;
 use std::sync::Arc;
 
 /// Queues and connectors that the API declares in a cluster, and that the keys of a tenant declare for it.
@@ -158,10 +159,10 @@ fn stamped(
 
 /// Refuses records that another request has overtaken. Two records of one node must never have the same version.
 async fn send_stamped(store: &RecordStore, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
-    if records.iter().any(|record| store.directory.version_of(&record.key) >= record.written_at()) {
+    if records.iter().any(|record| store.directory.table().version_of(record.key()) >= record.version()) {
         return Err(Problem::conflict(queues::OVERTAKEN));
     }
-    replication::send(&store.peers, records).await
+    replication::send(&store.peers, Shelf::Directory, records).await
 }
 
 /// The leaders of the partitions may know a declaration that this node still lacks.
@@ -219,7 +220,7 @@ fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey) -> Answer<()> {
     let catalog = queues.catalog();
     let is_platforms = catalog.queues.get(key).is_none_or(|known| match &known.declared {
         Some(declared) => declared.definition.connector().is_some(),
-        None => known.revision > queues.store.directory.version_of(&key.record(BY_API)),
+        None => known.revision > queues.store.directory.table().version_of(&key.record(BY_API)),
     });
     if is_platforms {
         return Err(Problem::forbidden("this queue belongs to the platform: it needs a key for the whole cluster"));

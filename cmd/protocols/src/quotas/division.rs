@@ -1,7 +1,10 @@
 //! Divides one limit among the nodes.
 
+use crate::mutation::Mutation;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
 use serde::{Deserialize, Serialize};
-use std::cmp::Reverse;
 
 /// Of the free part of a level, a node that has refused a client gets this many times as much as any other.
 const DEMAND_WEIGHT: u128 = 16;
@@ -10,7 +13,7 @@ const IDLE_RATE_PARTS: u64 = 32;
 
 /// What a node uses of a limit, and what it may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Claim {
+pub struct Claim {
     pub(super) used: u64,
     pub(super) part: u64,
     /// It has recently refused a client, or slowed one down.
@@ -23,7 +26,7 @@ pub(super) fn divide(total: u64, is_rate: bool, claims: &[Claim]) -> Vec<u64> {
     let held = |claim: &Claim| if is_rate { claim.part } else { claim.part.max(claim.used) };
     let mut unclaimed = claims.iter().fold(total, |left, claim| left.saturating_sub(held(claim)));
     let mut parts = if is_rate { divide_rate(total, claims) } else { divide_level(total, claims) };
-    for at in by_demand(claims) {
+    for at in by_demand(claims).into_iter().filter(|_| !Mutation::GrowAtOnce.is_planted()) {
         parts[at] = parts[at].min(held(&claims[at]).saturating_add(unclaimed));
         unclaimed -= parts[at].saturating_sub(held(&claims[at]));
     }
