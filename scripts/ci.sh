@@ -182,7 +182,9 @@ simulate() {
     # Each is one thread.
     "$sim" services --seed "$seed" --seeds 12 --nodes 3 &
     three=$!
-    "$sim" --seed "$seed" --seeds 100 --minutes 10 --nodes 3 && "$sim" services --seed "$seed" --seeds 4 --nodes 5
+    "$sim" --seed "$seed" --seeds 100 --minutes 10 --nodes 3 && "$sim" services --seed "$seed" --seeds 4 --nodes 5 &&
+        "$sim" control --seed "$seed" --seeds 10 --minutes 5 --nodes 3 &&
+        "$sim" control --seed "$seed" --seeds 5 --minutes 5 --nodes 5
     local others=$?
     wait "$three" && [ $others -eq 0 ]
 }

@@ -14,7 +14,7 @@ readonly KINDS=(
     'services --nodes 3' 'services --nodes 5' '--nodes 3' 'services --nodes 3 --queue'
     'services --nodes 4' 'services --nodes 3 --episodes 2' '--nodes 5' 'services --nodes 4 --episodes 2 --queue'
     'services --script workers' 'services --script workers-in-maintenance' 'services --script short-pauses'
-    'services --script delays' 'services --script delays-in-maintenance'
+    'services --script delays' 'services --script delays-in-maintenance' 'control --nodes 3' 'control --nodes 5'
 )
 
 if [ -z "${BIFRO_BINARIES:-}" ]; then

@@ -1,4 +1,4 @@
-//! Reporting and minimising a violation, for both kinds of simulation.
+//! Reporting and minimising a violation, for all kinds of simulation.
 
 use std::any::Any;
 use std::fmt;

@@ -17,6 +17,7 @@
 mod checkpoints;
 mod client;
 mod clock;
+pub mod control;
 mod damage;
 mod disk;
 mod effects;

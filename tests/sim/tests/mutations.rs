@@ -2,10 +2,11 @@
 #![cfg(feature = "mutations")]
 
 use bifro_broker::Mutation as BrokerMutation;
+use bifro_protocols::mutation::Mutation as ControlMutation;
 use bifro_raft::Mutation;
 use bifro_services::{Mutation as ServicesMutation, QueueMutation};
 use bifro_sim::services::Bound;
-use bifro_sim::{Failure, Options, minimise, scripts, services, simulate};
+use bifro_sim::{Failure, Options, control, minimise, scripts, services, simulate};
 use std::fmt::Debug;
 
 /// Virtual minutes of each seed; even seeds have three nodes, odd ones five.
@@ -161,4 +162,28 @@ fn every_mistake_planted_in_inboxes_queues_and_schedules_is_found_by_its_invaria
 #[test]
 fn every_mistake_planted_in_the_broker_is_found() {
     assert_eq!(missed(BrokerMutation::ALL, |options, mutation| options.broker_mutation = Some(mutation)), []);
+}
+
+#[test]
+fn every_mistake_planted_in_the_control_plane_is_found_by_its_invariant() {
+    let is_missed = |&mutation: &ControlMutation| {
+        // The smaller side of a split needs two nodes to delete accounts.
+        let nodes = if mutation == ControlMutation::DeleteWithoutMajority { 5 } else { 3 };
+        let words = match mutation {
+            ControlMutation::StampByClock => "is undone by the older",
+            ControlMutation::ForgetDeletionFirst | ControlMutation::CompareKeysOnly => "the deleted record",
+            ControlMutation::TakeVoidAccounts => "of a deleted tenant has come back",
+            ControlMutation::AcknowledgeOneDisk => "is acknowledged on 1 disks",
+            ControlMutation::TrustAfterPause => "admits clients without",
+            ControlMutation::GrowAtOnce | ControlMutation::TakeLateRounds => "above the limit",
+            ControlMutation::DeleteWithoutMajority => "a new owner has lost",
+            ControlMutation::EraseOnlyOnce => "leaves data behind",
+            ControlMutation::ReadUnchosen => "has readers with the epochs",
+        };
+        let options = control::Options { mutation: Some(mutation), ..control::Options::new(nodes, MINUTES) };
+        let mut failures = (0..50).filter_map(|seed| control::simulate(seed, &options).err());
+        let found = failures.find(|failure| failure.violation.contains(words));
+        found.inspect(|failure| eprintln!("{mutation:?}: {failure}")).is_none()
+    };
+    assert_eq!(Vec::from_iter(ControlMutation::ALL.into_iter().filter(is_missed)), []);
 }

@@ -1,10 +1,10 @@
-//! The simulator's command line. `bifro-sim --seed S --minutes M [--seeds N] [--nodes
-//! N]` simulates Raft groups with seeds S, S+1, …, and `bifro-sim services --seed S …` whole brokers. Exits with status
-//! 1 at the first violation.
+//! The simulator's command line. `bifro-sim --seed S --minutes M [--seeds N] [--nodes N]` simulates Raft groups with
+//! seeds S, S+1, …, `bifro-sim services --seed S …` whole brokers, and `bifro-sim control --seed S …` the control
+//! plane. Exits with status 1 at the first violation.
 #![expect(clippy::print_stdout, reason = "a report on standard output is what the program is for")]
 
 use bifro_sim::services::costs::{Costs, Traffic};
-use bifro_sim::{Kind, Options, Report, minimise, services, simulate};
+use bifro_sim::{Kind, Options, Report, control, minimise, services, simulate};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use std::fmt::Display;
@@ -27,6 +27,8 @@ struct Arguments {
 enum What {
     /// The services with their clients, over real membership, Raft groups and hosts
     Services(Services),
+    /// The control plane: records, quotas, the deletion of tenants and the choice of readers
+    Control(Control),
     /// What a node sends when idle, for a subscription and during a failover
     Costs {
         /// Nodes of the cluster, 3 to 200
@@ -78,6 +80,25 @@ struct Services {
     plant: Option<String>,
 }
 
+#[derive(Debug, Args)]
+struct Control {
+    #[command(flatten)]
+    seeds: Seeds,
+    /// Virtual minutes of each
+    #[arg(long, default_value_t = 10)]
+    minutes: u64,
+    /// Nodes of the cluster, 1 to 16
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=16))]
+    nodes: u64,
+    /// Kinds of fault to leave out
+    #[arg(long, value_delimiter = ',', value_parser = one_of(&control::Kind::ALL))]
+    without: Vec<control::Kind>,
+    /// A mistake to plant in the protocols, by its name in their `mutation.rs`
+    #[cfg(feature = "mutations")]
+    #[arg(long)]
+    plant: Option<String>,
+}
+
 #[derive(Clone, Copy, Debug, Args)]
 struct Seeds {
     /// The first seed
@@ -113,6 +134,7 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     match what {
         Some(What::Services(services)) => run_services(services),
+        Some(What::Control(control)) => run_control(control),
         _ => run_raft(raft),
     }
 }
@@ -180,6 +202,34 @@ fn run_services(arguments: Services) -> ExitCode {
         println!("{failures} violations");
         return ExitCode::FAILURE;
     }
+    ExitCode::SUCCESS
+}
+
+fn run_control(arguments: Control) -> ExitCode {
+    let Control { seeds, minutes, nodes, without, .. } = arguments;
+    let mut options = control::Options::new(nodes as usize, minutes);
+    (options.without, options.narrate_from) = (without, seeds.narrate_from);
+    #[cfg(feature = "mutations")]
+    if let Some(name) = arguments.plant.filter(|name| !options.plant(name)) {
+        eprintln!("there is no such mistake: {name}");
+        return ExitCode::from(2);
+    }
+    let (begin, mut total, mut traces, mut seconds) = (Instant::now(), control::Report::default(), 0_u64, 0);
+    for seed in seeds.all() {
+        match control::simulate(seed, &options) {
+            Ok(passed) => {
+                total.add(&passed.report);
+                traces = traces.rotate_left(1) ^ passed.trace;
+                seconds += passed.seconds;
+            }
+            Err(failure) => {
+                print_failure(&*failure, options.narrate_from.is_none().then(|| control::minimise(&failure)));
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    print!("{total}");
+    conclude(seeds, traces, seconds, begin);
     ExitCode::SUCCESS
 }
 
