@@ -31,42 +31,70 @@
 //! (`catch_up.rs`), from a snapshot if it needs compacted entries (`offers.rs`, `incoming.rs`). Replicas are deleted
 //! when they leave their group, and created when a leader or candidate contacts them (`removal.rs`).
 
+#[path = "replica/blobs.rs"]
 mod blobs;
+#[path = "write/bundles.rs"]
 mod bundles;
+#[path = "peers/catch_up.rs"]
 mod catch_up;
 mod cells;
 mod change;
+#[path = "write/checkpoints.rs"]
 mod checkpoints;
+#[path = "shard/effects.rs"]
 mod effects;
 mod entry;
 mod error;
 pub mod frame;
+#[path = "node/genesis.rs"]
 mod genesis;
+#[path = "peers/incoming.rs"]
 mod incoming;
+#[path = "node/inherited.rs"]
 mod inherited;
+#[path = "read/load.rs"]
 mod load;
+#[path = "write/log.rs"]
 mod log;
+#[path = "read/marking.rs"]
 mod marking;
+#[path = "peers/offers.rs"]
 mod offers;
+#[path = "replica/packed.rs"]
 mod packed;
+#[path = "shard/peers.rs"]
 mod peers;
+#[path = "replica/range.rs"]
 mod range;
+#[path = "read/reads.rs"]
 mod reads;
+#[path = "replica/refills.rs"]
 mod refills;
+#[path = "peers/removal.rs"]
 mod removal;
+#[path = "node/repair.rs"]
 mod repair;
+#[path = "replica/replay.rs"]
 mod replay;
+#[path = "replica/report.rs"]
 mod report;
+#[path = "node/restore.rs"]
 mod restore;
+#[path = "write/rounds.rs"]
 mod rounds;
+#[path = "node/scan.rs"]
 mod scan;
 mod shard;
+#[path = "node/simulated.rs"]
 mod simulated;
+#[path = "replica/standby.rs"]
 mod standby;
 #[cfg(test)]
 mod tests;
+#[path = "write/throttle.rs"]
 mod throttle;
 mod unused;
+#[path = "write/write_time.rs"]
 mod write_time;
 
 pub use blobs::BlobRequest;
