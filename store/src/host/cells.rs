@@ -1,6 +1,5 @@
 //! Storage metrics, readable from any thread, and what other threads set for the shards.
 
-use super::scan::ScanMetrics;
 use crate::data_dir::Format;
 use crate::kv::KvMetrics;
 use crate::wal::WalMetrics;
@@ -16,6 +15,16 @@ use std::time::{Duration, Instant};
 
 /// `store.move_mib_per_s` allows a burst of what may be sent in this time.
 const MOVE_BURST_US: u64 = 100_000;
+
+bifro_core::metric_cells! {
+    /// Written by the thread of the scan.
+    ScanMetrics {
+        store_scans: Counter, "Finished rounds of the background scan for damage.";
+        store_scanned_bytes: Counter, "Bytes that those rounds have read.";
+        store_damaged: Gauge, "1 if the last round has found damage that the node cannot repair by itself.";
+        store_repairs_kept: Gauge, "Repairs whose damaged files are still in the folder `damaged` of the data directory.";
+    }
+}
 
 /// The metrics of the log and of all shards' spaces, and the set of leaderless ranges. The default is for a
 /// node without storage.

@@ -15,13 +15,15 @@ mod standby;
 mod throttle;
 
 use super::*;
-use crate::fatal::Wake;
-use crate::wal::{Durability, GroupId, Space};
+use crate::fatal::{Fatal, Wake};
+use crate::kv::{FjallConfig, SpaceLimits};
+use crate::wal::{Durability, GroupId, Space, WalConfig};
 use bifro_core::ids::RangeId;
 use bifro_core::span::Span;
 use bifro_core::time::Instant;
 use bifro_raft::Membership;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -271,7 +273,7 @@ fn the_time_of_a_freeze_does_not_count_as_a_stall_of_the_disk() {
     let mut now = woke_at;
     log.detect_stall(now);
     while !log.is_stalled() {
-        now = log.next_timeout(&Default::default()).expect("a check is due");
+        now = log.next_timeout().expect("a check is due");
         log.detect_stall(now);
     }
     assert_eq!(now.since(woke_at), bifro_core::timing::LOG_STALLED_AFTER);

@@ -38,8 +38,8 @@ impl NodeDir {
 impl Node {
     fn is_unused(&self, fatal: Fatal) -> Result<bool, HostError> {
         let kinds = |range| [RangeKind::Inbox, RangeKind::Retain].map(|kind| RangeId::of(kind, RangeIdx(range)));
-        let ranges = || (0..self.genesis.ranges).flat_map(kinds);
-        let (me, thread, now) = (self.genesis.node, std::thread::current(), Instant::default());
+        let ranges = || (0..self.genesis().ranges).flat_map(kinds);
+        let (me, thread, now) = (self.genesis().node, std::thread::current(), Instant::default());
         let groups = ranges().map(|range| (range, Membership::single(me)));
         let mut host = Host::open(self, groups, Arc::new(move || thread.unpark()), fatal, now)?;
         host.recover(self, now);
@@ -51,7 +51,8 @@ impl Node {
             // A page may be empty because its records are deleted.
             let mut from = Some(Vec::new());
             while let Some(key) = from {
-                let page = host.kv.scan_now(&host.ranges[&range].space, &[Scan { from: key, ..first.clone() }])?;
+                let page =
+                    host.kv.scan_now(&host.replicas.ranges[&range].space, &[Scan { from: key, ..first.clone() }])?;
                 if !page.pairs.is_empty() {
                     return Ok(false);
                 }

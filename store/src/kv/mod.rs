@@ -55,10 +55,18 @@ pub use space::{KvSpace, Outcome, SpaceLimits};
 pub use transfer::{InstallStep, KvSnapshot, Transfer};
 
 use crate::fatal::{Fatal, Wake};
+use bifro_core::time::Instant;
 use crossbeam_queue::SegQueue;
 use jobs::{DoneQueue, JobQueue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// How often the memory of the engines is added up. It takes a visit to each range.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
+/// The engines count as at most the memory budget divided by this. They are set up to need less, but a start may replay
+/// the journals of a larger budget. Only further writes free that memory, so it must not make the node refuse them.
+const ENGINE_BUDGET_PARTS: u64 = 4;
 
 /// The engine of a node: a base and its job runner. Dropped after the shards; finishes queued jobs first.
 pub struct KvEngine {
@@ -91,7 +99,8 @@ impl KvEngine {
         let done_queue = Arc::new(DoneQueue { done: SegQueue::new(), wake });
         let (base, queue) = (self.base.clone(), self.runner.queue());
         self.shards.fetch_add(1, Ordering::Relaxed);
-        KvShard { base, queue, done_queue, limits, shards: self.shards.clone(), metrics: Arc::default() }
+        let (shards, metrics, measure_at) = (self.shards.clone(), Arc::default(), Instant::default());
+        KvShard { base, queue, done_queue, limits, shards, metrics, measure_at, engine_bytes_max: u64::MAX }
     }
 }
 
@@ -104,6 +113,9 @@ pub struct KvShard {
     /// How many share the base.
     shards: Arc<AtomicU64>,
     metrics: Arc<KvMetrics>,
+    /// When [`KvMetrics::engine_bytes`] is measured again.
+    measure_at: Instant,
+    engine_bytes_max: u64,
 }
 
 impl KvShard {
@@ -144,21 +156,23 @@ impl KvShard {
         self.done_queue.done.is_empty()
     }
 
-    /// The limits of each space.
-    pub const fn limits(&self) -> &SpaceLimits {
-        &self.limits
+    pub(crate) const fn set_memory_budget(&mut self, bytes: u64) {
+        self.engine_bytes_max = bytes / ENGINE_BUDGET_PARTS;
     }
 
-    /// Counts the shard's log entries in memory. It also counts an equal part of the base.
-    pub(crate) fn measure_engines(&self, entry_bytes: usize) {
-        let base_bytes = self.base.resident_bytes() / self.shards.load(Ordering::Relaxed);
-        self.metrics.engine_bytes.set(entry_bytes as u64 + base_bytes);
+    /// From time to time, counts the shard's log entries in memory, and an equal part of the base.
+    pub(crate) fn measure_engines(&mut self, now: Instant, entry_bytes: impl FnOnce() -> usize) {
+        if self.measure_at <= now {
+            self.measure_at = now + MEASURE_INTERVAL;
+            let base_bytes = self.base.resident_bytes() / self.shards.load(Ordering::Relaxed);
+            self.metrics.engine_bytes.set(entry_bytes() as u64 + base_bytes);
+        }
     }
 
-    /// The memory of the standbys, and of the engines up to `engine_bytes_max`.
+    /// The memory of the standbys, and of the engines up to their part of the budget.
     #[inline]
-    pub(crate) fn resident_bytes(&self, engine_bytes_max: u64) -> u64 {
-        self.metrics.standby_bytes.read() + self.metrics.engine_bytes.read().min(engine_bytes_max)
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.metrics.standby_bytes.read() + self.metrics.engine_bytes.read().min(self.engine_bytes_max)
     }
 
     /// This shard's metrics.

@@ -9,8 +9,8 @@
 //! Each file is text with one field per line. The first line has its name and version (`bifro-uring cluster 1`). The
 //! last is `check N`, a CRC-32 of the preceding text. A file is replaced atomically: write a copy, sync, rename.
 
-use super::error::HostError;
 use crate::data_dir::{self, DataDir};
+use crate::host::error::HostError;
 use bifro_core::ids::{ClusterId, NodeId, keyed_hash};
 use bifro_genesis::{Ballot, ClusterGenesis, Ledger, Vote};
 use std::fmt::Write as _;
@@ -85,7 +85,7 @@ impl NodeDir {
     }
 
     /// Deletes the cluster with its log and base. After a crash, the next start finishes that.
-    pub(super) fn forget_cluster(&self) -> Result<(), HostError> {
+    pub(crate) fn forget_cluster(&self) -> Result<(), HostError> {
         let path = self.data.path();
         let remove = |name, remove: fn(PathBuf) -> io::Result<()>| {
             let removed = if path.join(name).exists() { remove(path.join(name)) } else { Ok(()) };

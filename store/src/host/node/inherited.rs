@@ -1,32 +1,22 @@
-//! The [bundles](super::bundles) of earlier starts. They are replayed where they are, so a start copies nothing.
+//! The bundles (`bundles.rs`) of earlier starts. They are replayed where they are, so a start copies nothing.
 //!
 //! Each start writes to new groups of the log, with higher ids than all that exist. If the number of shards has
 //! changed, the ranges of one old group are now on several shards. So the last range that needs a group deletes it.
 
-use super::HostError;
-use super::bundles::entries_of;
-use super::entry::{from_wal, read_entry};
-use super::restore::records_of;
-use super::shard::Host;
-use crate::wal::{GroupId, RecoveredGroup, Remains, Wal, WalBatch, WalEntry, WalError};
+use crate::host::entry::{LOG_START, from_wal, read_entry, read_hard_state, read_log_id};
+use crate::host::error::HostError;
+use crate::host::write::{Claim, entries_of};
+use crate::wal::{GroupId, Record, RecoveredGroup, Remains, Wal, WalBatch, WalEntry, WalError};
 use bifro_core::ids::RangeId;
-use bifro_core::time::Instant;
-use bifro_raft::{Entry, Index};
+use bifro_raft::{Entry, HardState, LogId};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// Bytes of bundles that are read at a time.
 const READ_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
-/// A range's need for an old group, until its log begins after `last`.
-pub(super) struct Claim {
-    pub(super) range: RangeId,
-    pub(super) last: Index,
-    pub(super) bundles: Arc<RecoveredGroup>,
-}
-
 /// What the hosts of a node take over.
-pub(super) struct Inherited {
+pub(crate) struct Inherited {
     /// The groups of single ranges, each with its first entries.
     pub(super) logs: HashMap<GroupId, (Vec<WalEntry>, RecoveredGroup)>,
     /// In the order in which the groups were written.
@@ -66,33 +56,32 @@ impl Inherited {
     }
 
     /// A group for the new bundles of a host.
-    pub(super) const fn new_group(&mut self) -> GroupId {
+    pub(crate) const fn new_group(&mut self) -> GroupId {
         let next = self.next_group.next();
         std::mem::replace(&mut self.next_group, next)
     }
 
-    pub(super) fn take_claims(&mut self, is_hosted: impl Fn(RangeId) -> bool) -> Vec<Claim> {
+    pub(crate) fn take_claims(&mut self, is_hosted: impl Fn(RangeId) -> bool) -> Vec<Claim> {
         self.claims.extract_if(.., |claim| is_hosted(claim.range)).collect()
     }
 }
 
-impl Host {
-    /// Applies the entries that the ranges of `claims` have in old bundles.
-    pub(super) fn replay_bundles(&mut self, now: Instant, wal: &Wal, claims: Vec<Claim>) -> Result<(), HostError> {
-        for of_group in claims.chunk_by(|one, other| one.bundles.group == other.bundles.group) {
-            for_each_entry(wal, &of_group[0].bundles, |id, entry| match self.ranges.get(&id) {
-                Some(range) if entry.id.term >= range.hard_state.term => self.replay_entry(now, id, entry),
-                _ => Ok(()),
-            })?;
-        }
-        for claim in claims {
-            self.ranges.get_mut(&claim.range).expect("only hosted ranges have their claims here").claims.push(claim);
-        }
-        Ok(())
-    }
+/// The hard state of a range, and the entry that precedes its log.
+pub(super) fn records_of(range: RangeId, found: &RecoveredGroup) -> Result<(HardState, Option<LogId>), HostError> {
+    let damaged = |what| HostError::Damaged { range, what };
+    let hard_state = match found.record(Record::HARD_STATE) {
+        Some(bytes) => read_hard_state(bytes).ok_or_else(|| damaged("the record of term and vote"))?,
+        None => HardState::default(),
+    };
+    let log_start = match found.record(LOG_START) {
+        Some(bytes) => Some(read_log_id(bytes).ok_or_else(|| damaged("the record of the log's beginning"))?),
+        None => None,
+    };
+    Ok((hard_state, log_start))
 }
 
-fn for_each_entry(
+/// Reads the entries in a group of bundles, each with its range.
+pub(crate) fn for_each_entry(
     wal: &Wal,
     bundles: &RecoveredGroup,
     mut visit: impl FnMut(RangeId, Entry) -> Result<(), HostError>,

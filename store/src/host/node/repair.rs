@@ -10,11 +10,13 @@
 //!
 //! A crash at any step leaves `damaged/repairing`, and the next repair continues.
 
-use super::entry::{LOG_START, from_wal, read_log_id, read_meta, to_wal, write_hard_state, write_log_id};
+use super::NodeDir;
 use super::inherited::unbundle_remains;
-use super::{HostError, NodeDir, StoreConfig};
 use crate::aside::{self, Aside};
 use crate::fatal::Fatal;
+use crate::host::config::StoreConfig;
+use crate::host::entry::{LOG_START, from_wal, read_log_id, read_meta, to_wal, write_hard_state, write_log_id};
+use crate::host::error::HostError;
 use crate::kv::{FjallBase, KvBase, Mending, SpaceId, SpaceState};
 use crate::wal::{GroupId, Record, RecoveredGroup, Remains, WITNESS, Wal, WalBatch, WalConfig, WalEntry};
 use bifro_core::changes::{Changes, HORIZON_KEY};

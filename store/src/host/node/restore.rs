@@ -9,23 +9,17 @@
 //! rest of the log then shows whether entries are missing too. If not, the replica continues: see
 //! [`effective_log_start`] and [`replace_lost_hard_state`].
 
-use super::blobs::pins_of;
-use super::bundles::Needed;
-use super::change::Change;
-use super::entry::{LOG_START, from_wal, read_hard_state, read_log_id, read_meta};
-use super::error::HostError;
-use super::range::{HostedRange, LEADERSHIPS_MAX};
-use super::{Genesis, Host, Node};
-use crate::kv::{KvSpace, SpaceId};
-use crate::wal::{GroupId, Record, RecoveredGroup, WalEntry};
+use super::Node;
+use super::inherited::records_of;
+use crate::host::entry::{from_wal, read_meta};
+use crate::host::error::HostError;
+use crate::host::replica::{HostedRange, LEADERSHIPS_MAX, Replicas, pins_of};
+use crate::kv::KvSpace;
+use crate::wal::{GroupId, WalEntry};
 use bifro_core::blob::BlobId;
 use bifro_core::ids::{NodeId, RangeId};
-use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
-use bifro_raft::{
-    Config, Entry, Group, HardState, Identity, Index, LogId, Membership, RestoreError, Restored, SnapshotMeta, Term,
-};
-use std::cmp::Ordering;
+use bifro_raft::{Entry, Group, HardState, Index, LogId, Membership, RestoreError, Restored, SnapshotMeta, Term};
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -33,20 +27,20 @@ use std::ops::Range;
 const READ_BYTES: usize = 16 << 20;
 
 /// The state of a range on disk.
-pub(super) enum Found {
+pub(crate) enum Found {
     /// A replica.
     Replica(Box<Replica>),
     /// No replica, or a removed one. Holds the hard state for the next replica, and any space that is left to delete.
     Nothing(HardState, Option<Box<KvSpace>>),
 }
 
-pub(super) struct Replica {
-    pub(super) group: Group,
-    pub(super) hosted: HostedRange,
+pub(crate) struct Replica {
+    pub(crate) group: Group,
+    pub(crate) hosted: HostedRange,
     /// The log has obsolete entries before this index. They must be compacted before any append, or a gap results.
-    pub(super) obsolete_before: Option<u64>,
+    pub(crate) obsolete_before: Option<u64>,
     /// The blobs that its log refers to.
-    pub(super) pins: Vec<(Index, BlobId)>,
+    pub(crate) pins: Vec<(Index, BlobId)>,
 }
 
 /// What the log and the base have of a range.
@@ -70,72 +64,42 @@ impl Stored {
     }
 }
 
-impl Host {
-    /// Restores the ranges that write [bundles](super::bundles), and leads them. No other node has a say, so all their
-    /// entries are committed and their term continues.
-    pub(super) fn restore_local(
-        &mut self,
-        node: &Node,
-        ranges: Vec<(RangeId, Membership)>,
-        now: Instant,
-    ) -> Result<(), HostError> {
-        let mut log_starts = Vec::new();
-        for (id, founders) in ranges {
-            let space = self.kv.open(SpaceId(id.0))?;
-            let Stored { checkpoint, hard_state, log_start, held, page } = Stored::take(node, id, &founders, &space)?;
-            let mut range = HostedRange::new(space, checkpoint, hard_state, LEADERSHIPS_MAX);
-            range.bundles = Some(Needed::new());
-            self.ranges.insert(id, range);
-            // An earlier release or a repair has written these.
-            let mut entries = Entries { node, range: id, next: held.start, end: held.end, page, error: None };
-            if let Some(first_kept) = entries.skip_obsolete(log_start.unwrap_or_default()) {
-                self.log.drop_before(GroupId(id.0), first_kept);
-            }
-            (&mut entries).try_for_each(|entry| self.replay_entry(now, id, entry))?;
-            entries.error.map_or(Ok(()), Err)?;
-            log_starts.push((id, log_start.unwrap_or_default().index));
-        }
-        let claims = node.inherited().take_claims(|id| self.ranges.get(&id).is_some());
-        self.replay_bundles(now, &node.wal, claims)?;
-        for (id, log_start) in log_starts {
-            let Some(range) = self.ranges.get_mut(&id) else { continue };
-            // The term rises only if its record is missing. A start ignores the bundles of lower terms.
-            let term = range.hard_state.term.max(range.applied_id().term).max(Term(1));
-            if std::mem::replace(&mut range.hard_state.term, term) < term {
-                self.log.put_hard_state(id, &range.hard_state);
-            }
-            range.begin_leadership(term);
-            self.changes.push(Change::Leads { range: id, term });
-            if log_start.0 < range.space.checkpointed() {
-                self.compact_bundles(id);
-            }
-        }
-        Ok(())
-    }
+/// A range that writes bundles, as of its checkpoint.
+pub(crate) struct Local<'a> {
+    pub(crate) hosted: HostedRange,
+    pub(crate) log_start: Index,
+    /// As in [`Replica`].
+    pub(crate) obsolete_before: Option<u64>,
+    /// The range's own log, which an earlier release or a repair has written. Its bundles continue it.
+    pub(crate) entries: Entries<'a>,
+}
 
-    /// Applies an entry of a local range at the start, unless the range has it already.
-    pub(super) fn replay_entry(&mut self, now: Instant, range: RangeId, entry: Entry) -> Result<(), HostError> {
-        match entry.id.index.cmp(&self.ranges[&range].applied_id().index.next()) {
-            Ordering::Less => {}
-            Ordering::Equal => self.apply(now, range, &[entry]),
-            Ordering::Greater => return Err(HostError::Damaged { range, what: "the log" }),
-        }
-        Ok(())
-    }
+/// Restores a range that is never replicated.
+pub(crate) fn local<'a>(
+    node: &'a Node,
+    range: RangeId,
+    founders: &Membership,
+    space: KvSpace,
+) -> Result<Local<'a>, HostError> {
+    let Stored { checkpoint, hard_state, log_start, held, page } = Stored::take(node, range, founders, &space)?;
+    let log_start = log_start.unwrap_or_default();
+    let mut entries = Entries { node, range, next: held.start, end: held.end, page, error: None };
+    let obsolete_before = entries.skip_obsolete(log_start);
+    let hosted = HostedRange::new(space, checkpoint, hard_state, LEADERSHIPS_MAX);
+    Ok(Local { hosted, log_start: log_start.index, obsolete_before, entries })
 }
 
 /// Restores a replica. `founders` is the initial membership, which applies until the first checkpoint.
-pub(super) fn restore(
+pub(crate) fn replicated(
     node: &Node,
-    config: Config,
+    replicas: &Replicas,
     range: RangeId,
-    founders: Membership,
+    founders: &Membership,
     space: KvSpace,
     now: Instant,
 ) -> Result<Found, HostError> {
     let genesis = node.genesis();
-    let Stored { checkpoint, mut hard_state, log_start, held, mut page } =
-        Stored::take(node, range, &founders, &space)?;
+    let Stored { checkpoint, mut hard_state, log_start, held, mut page } = Stored::take(node, range, founders, &space)?;
     if held.is_empty() && log_start.is_none() {
         // Without a log, a replica has only its checkpoint or its initial state, and a later removal takes precedence.
         // The crash came before the space was deleted, or before the next replica wrote its log and so before it
@@ -153,9 +117,8 @@ pub(super) fn restore(
         let mut entries = Entries { node, range, next: held.start, end: held.end, page, error: None };
         let obsolete_before = entries.skip_obsolete(log_start);
         let restored = Restored { hard_state, checkpoint: checkpoint.clone(), log_start };
-        let (identity, rng) = (identity(genesis, range), rng(genesis, range, now));
         let log = (&mut entries).inspect(|entry| pins.extend(pins_of(entry)));
-        let group = Group::new(config.clone(), identity, restored, log, rng, now);
+        let group = replicas.new_group(now, range, restored, log);
         entries.error.map_or(Ok((group, obsolete_before)), Err)
     };
     let (mut group, mut obsolete_before) = open(hard_state)?;
@@ -180,17 +143,8 @@ fn effective_log_start(recorded: LogId, held: &Range<u64>, checkpoint: LogId) ->
 
 /// Replaces a lost term and vote, given that `last` was appended after they were written. They belonged to the term of
 /// that entry, or to one whose leader had not appended yet. This node does not vote again in either.
-pub(super) fn replace_lost_hard_state(known: HardState, last: LogId, node: NodeId) -> HardState {
+pub(crate) fn replace_lost_hard_state(known: HardState, last: LogId, node: NodeId) -> HardState {
     HardState { term: Term(last.term.0 + 1), vote: Some(node), ..known }
-}
-
-pub(super) const fn identity(genesis: &Genesis, range: RangeId) -> Identity {
-    Identity { range, node: genesis.node }
-}
-
-/// A random number generator specific to the replica.
-pub(super) const fn rng(genesis: &Genesis, range: RangeId, now: Instant) -> Prng {
-    Prng::new(genesis.seed).derive(genesis.node.0).derive(range.0).derive(now.as_micros())
 }
 
 /// The checkpoint's metadata. A range without a checkpoint is empty and has its founders as members.
@@ -202,27 +156,14 @@ fn checkpoint_of(range: RangeId, space: &KvSpace, founders: &Membership) -> Resu
     read_meta(space.meta()).filter(|meta| meta.last.index.0 == space.checkpointed()).ok_or(damaged)
 }
 
-pub(super) fn records_of(range: RangeId, found: &RecoveredGroup) -> Result<(HardState, Option<LogId>), HostError> {
-    let damaged = |what| HostError::Damaged { range, what };
-    let hard_state = match found.record(Record::HARD_STATE) {
-        Some(bytes) => read_hard_state(bytes).ok_or_else(|| damaged("the record of term and vote"))?,
-        None => HardState::default(),
-    };
-    let log_start = match found.record(LOG_START) {
-        Some(bytes) => Some(read_log_id(bytes).ok_or_else(|| damaged("the record of the log's beginning"))?),
-        None => None,
-    };
-    Ok((hard_state, log_start))
-}
-
 /// The entries of a group, read page by page. Ends early at an error, which is then in `error`.
-struct Entries<'a> {
+pub(crate) struct Entries<'a> {
     node: &'a Node,
     range: RangeId,
     next: u64,
     end: u64,
     page: VecDeque<WalEntry>,
-    error: Option<HostError>,
+    pub(crate) error: Option<HostError>,
 }
 
 impl Entries<'_> {

@@ -1,9 +1,10 @@
 //! The background scan: a thread that reads all files of the storage again and again, slowly. It finds damage
 //! in data that nobody reads, while the other copies are still good.
 
-use super::{HostError, Node};
+use super::Node;
 use crate::aside::Aside;
 use crate::fatal::Fatal;
+use crate::host::error::HostError;
 use crate::reading::ReadRate;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -13,16 +14,6 @@ const SCAN_BYTES_PER_S: u64 = 8 << 20;
 /// The pause after a round is this many times as long as the round, within these bounds.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(24 * 3_600));
-
-bifro_core::metric_cells! {
-    /// Written by the thread of the scan.
-    ScanMetrics {
-        store_scans: Counter, "Finished rounds of the background scan for damage.";
-        store_scanned_bytes: Counter, "Bytes that those rounds have read.";
-        store_damaged: Gauge, "1 if the last round has found damage that the node cannot repair by itself.";
-        store_repairs_kept: Gauge, "Repairs whose damaged files are still in the folder `damaged` of the data directory.";
-    }
-}
 
 /// Ends the thread when it is dropped.
 pub(super) struct Scan {

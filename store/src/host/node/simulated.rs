@@ -1,10 +1,14 @@
 //! A node's storage without files or threads. The simulator decides when a write is durable, when an engine job
 //! completes, and what survives the end of the process.
 
-use super::{Genesis, HostError, Inherited, Node, StorageCells, StoreConfig};
+use super::inherited::Inherited;
+use super::{Genesis, Node};
 use crate::blobs::{BlobStore, MemoryBlobs};
 use crate::data_dir::Format;
 use crate::fatal::Fatal;
+use crate::host::cells::StorageCells;
+use crate::host::config::StoreConfig;
+use crate::host::error::HostError;
 use crate::kv::{KvEngine, MemoryBase};
 use crate::wal::{MemoryLog, Wal};
 use bifro_core::blob::BlobId;
@@ -64,7 +68,7 @@ impl Node {
         })
     }
 
-    pub(super) fn is_simulated(&self) -> bool {
+    pub(crate) fn is_simulated(&self) -> bool {
         self.wal.is_stepped()
     }
 

@@ -10,19 +10,23 @@
 //! Only one chunk is in flight at a time, and the leader chooses its size and its moment. The old data is
 //! untouched until the last step. A crash, a newer snapshot or an unresponsive leader leaves the replica unchanged.
 
-use super::entry::write_meta;
-use super::frame::Part;
-use super::shard::Host;
-use crate::kv::{InstallStep, KvError, KvInstall, SpaceId};
+use super::outbox::Outbox;
+use crate::host::config::Replication;
+use crate::host::entry::write_meta;
+use crate::host::frame::Part;
+use crate::host::replica::{HostedRange, Ranges, Replacement, ReplicaBlobs};
+use crate::kv::{InstallStep, KvError, KvInstall, KvShard, Page, SpaceId};
 use crate::wal::Token;
 use bifro_core::ids::{NodeId, RangeId};
-use bifro_core::time::{Instant, earlier};
+use bifro_core::time::Instant;
 use bifro_raft::{LogId, SnapshotMeta};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A snapshot transfer in progress.
-pub(super) struct Incoming {
+pub(crate) struct Incoming {
     from: NodeId,
-    meta: SnapshotMeta,
+    pub(crate) meta: SnapshotMeta,
     /// The first key that has not been received.
     next: Vec<u8>,
     /// The log write that makes the sender's term durable. A checkpoint must not have a newer term than the log.
@@ -32,9 +36,9 @@ pub(super) struct Incoming {
     /// When the last chunk or offer came.
     received_at: Instant,
     /// The number of chunks received.
-    chunks: usize,
+    pub(crate) chunks: usize,
     /// Another snapshot, to be fetched once this one is installed.
-    queued: Option<(NodeId, SnapshotMeta)>,
+    pub(crate) queued: Option<(NodeId, SnapshotMeta)>,
     stage: Stage,
 }
 
@@ -46,217 +50,179 @@ enum Stage {
 }
 
 impl Incoming {
-    #[cfg(test)]
-    pub(super) const fn chunks(&self) -> usize {
-        self.chunks
+    pub(crate) const fn new(now: Instant, from: NodeId, meta: SnapshotMeta, needs: Token) -> Self {
+        let stage = Stage::Waiting { install: None, ask_at: now };
+        Self { from, meta, next: Vec::new(), needs, request: 0, received_at: now, chunks: 0, queued: None, stage }
     }
 
-    /// Whether the last step is in progress. It cannot be cancelled.
-    pub(super) const fn is_finishing(&self) -> bool {
-        matches!(self.stage, Stage::Finishing)
+    const fn ask_at(&self) -> Option<Instant> {
+        if let Stage::Waiting { ask_at, .. } = self.stage { Some(ask_at) } else { None }
+    }
+
+    /// Whether it waits for a chunk from this node.
+    fn waits_for(&self, node: NodeId) -> bool {
+        self.from == node && self.ask_at().is_some()
     }
 }
 
-impl Host {
+/// The snapshots that a shard receives. It keeps [`HostedRange::replacement`] up to date.
+pub(crate) struct Installs {
+    incoming: BTreeMap<RangeId, Incoming>,
+    /// Ids are never reused, so a late answer cannot reach a newer transfer.
+    last_request: u64,
+    chunk_timeout: Duration,
+    idle_timeout: Duration,
+}
+
+impl Installs {
+    pub(crate) const fn new(config: &Replication) -> Self {
+        let (chunk_timeout, idle_timeout) = (config.chunk_timeout, config.transfer_idle_timeout);
+        Self { incoming: BTreeMap::new(), last_request: 0, chunk_timeout, idle_timeout }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn get(&self, id: RangeId) -> Option<&Incoming> {
+        self.incoming.get(&id)
+    }
+
     /// Starts to fetch a snapshot, replacing any transfer in progress.
-    pub(super) fn begin_incoming(&mut self, now: Instant, id: RangeId, from: NodeId, meta: SnapshotMeta) {
-        let needs = self.log.last_token();
-        let running = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
-        if let Some(running) = running.filter(|running| running.is_finishing()) {
-            running.queued = Some((from, meta));
+    pub(crate) fn begin(
+        &mut self,
+        id: RangeId,
+        incoming: Incoming,
+        range: &mut HostedRange,
+        kv: &KvShard,
+        blobs: &mut ReplicaBlobs,
+    ) {
+        if let Some(running) = self.incoming.get_mut(&id).filter(|it| matches!(it.stage, Stage::Finishing)) {
+            running.queued = Some((incoming.from, incoming.meta));
             return;
         }
-        self.abandon(id);
-        if let Some(range) = self.ranges.get_mut(&id) {
-            let stage = Stage::Waiting { install: None, ask_at: now };
-            let incoming = Incoming {
-                from,
-                meta,
-                next: Vec::new(),
-                needs,
-                request: 0,
-                received_at: now,
-                chunks: 0,
-                queued: None,
-                stage,
-            };
-            range.incoming = Some(incoming);
-            self.receiving.insert(id);
+        self.abandon(id, range, kv, blobs);
+        self.incoming.insert(id, incoming);
+        range.replacement = Replacement::Pending;
+    }
+
+    /// Discards the fetched data. The result of a step in progress is ignored.
+    pub(crate) fn abandon(&mut self, id: RangeId, range: &mut HostedRange, kv: &KvShard, blobs: &mut ReplicaBlobs) {
+        range.replacement = Replacement::None;
+        blobs.abandon_snapshot(id);
+        let stage = self.incoming.remove(&id).map(|incoming| incoming.stage);
+        if let Some(Stage::Waiting { install: Some(install), .. } | Stage::Written { install }) = stage {
+            kv.abandon(SpaceId(id.0), install);
         }
     }
 
     /// While the leader repeats its offer, a chunk that has not come is only waiting for its turn or for the link.
-    pub(super) fn note_offer(&mut self, now: Instant, id: RangeId, sender: NodeId, last: LogId) {
-        let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
-        if let Some(incoming) = incoming.filter(|it| it.from == sender && it.meta.last == last) {
+    pub(crate) fn note_offer(&mut self, now: Instant, id: RangeId, sender: NodeId, last: LogId) {
+        if let Some(incoming) = self.incoming.get_mut(&id).filter(|it| it.from == sender && it.meta.last == last) {
             incoming.received_at = now;
         }
     }
 
-    /// Discards the fetched data. The result of a step in progress is ignored.
-    pub(super) fn abandon(&mut self, id: RangeId) {
-        let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.take());
-        self.receiving.remove(&id);
-        self.blobs.abandon_snapshot(id);
-        if let Some(Stage::Waiting { install: Some(install), .. } | Stage::Written { install }) =
-            incoming.map(|incoming| incoming.stage)
-        {
-            self.kv.abandon(SpaceId(id.0), install);
-        }
+    /// The ranges that wait for a chunk from this node.
+    pub(crate) fn waiting_for(&self, node: NodeId) -> Vec<RangeId> {
+        self.incoming.iter().filter(|(_, incoming)| incoming.waits_for(node)).map(|(id, _)| *id).collect()
     }
 
-    pub(super) fn fail_incoming(&mut self, now: Instant, id: RangeId, why: &dyn std::fmt::Display) {
-        tracing::warn!(range = %id, %why, "a snapshot was not installed; the leader offers another");
-        self.abandon(id);
-        self.with_group(id, |group| group.handle_snapshot_failed(now));
-    }
-
-    /// Fails the transfers that wait for a chunk from a dead node.
-    pub(super) fn fail_incoming_from(&mut self, now: Instant, node: NodeId) {
-        for id in self.receiving.iter().copied().collect::<Vec<_>>() {
-            let waiting =
-                |incoming: &Incoming| incoming.from == node && matches!(incoming.stage, Stage::Waiting { .. });
-            if self.ranges.get(&id).and_then(|range| range.incoming.as_ref()).is_some_and(waiting) {
-                self.fail_incoming(now, id, &"its node is gone");
-            }
-        }
+    /// The first key of the chunk that a range awaits, if that is of this sender's snapshot.
+    pub(crate) fn awaited_key(&self, id: RangeId, sender: NodeId, last: LogId) -> Option<&[u8]> {
+        let incoming = self.incoming.get(&id).filter(|it| it.waits_for(sender) && it.meta.last == last)?;
+        Some(&incoming.next)
     }
 
     /// When the next chunk request is due.
-    pub(super) fn next_incoming(&self) -> Option<Instant> {
-        let all = self.receiving.iter().filter_map(|id| self.ranges.get(id)?.incoming.as_ref());
-        all.fold(None, |next, incoming| match incoming.stage {
-            Stage::Waiting { ask_at, .. } => earlier(next, Some(ask_at)),
-            _ => next,
-        })
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        self.incoming.values().filter_map(Incoming::ask_at).min()
     }
 
-    /// Requests the chunks that are due, and finishes complete transfers.
-    pub(super) fn drive_incoming(&mut self, now: Instant) {
-        for id in self.receiving.iter().copied().collect::<Vec<_>>() {
-            let Some(range) = self.ranges.get_mut(&id) else {
-                self.receiving.remove(&id);
+    /// Requests the chunks that are due. Returns the ranges whose sender has been silent for too long.
+    pub(crate) fn request_chunks(&mut self, now: Instant, outbox: &mut Outbox) -> Vec<RangeId> {
+        let mut silent = Vec::new();
+        for (&id, incoming) in &mut self.incoming {
+            let Stage::Waiting { ask_at, .. } = &mut incoming.stage else { continue };
+            if now < *ask_at {
                 continue;
-            };
-            let Some(incoming) = &mut range.incoming else { continue };
-            match &mut incoming.stage {
-                Stage::Waiting { ask_at, .. } if *ask_at <= now => {
-                    if now.since(incoming.received_at) >= self.replication.transfer_idle_timeout {
-                        self.fail_incoming(now, id, &"nothing came any more");
-                        continue;
-                    }
-                    *ask_at = now + self.replication.chunk_timeout;
-                    let part = Part::Fetch { last: incoming.meta.last, from: incoming.next.clone() };
-                    let from = incoming.from;
-                    self.send(from, id, part);
-                }
-                Stage::Written { .. }
-                    if range.space.is_idle()
-                        && self.log.port.durable() >= incoming.needs
-                        && self.blobs.has_snapshot(id) =>
-                {
-                    self.finish_incoming(id);
-                }
-                _ => {}
             }
+            if now.since(incoming.received_at) >= self.idle_timeout {
+                silent.push(id);
+                continue;
+            }
+            *ask_at = now + self.chunk_timeout;
+            outbox.send(incoming.from, id, Part::Fetch { last: incoming.meta.last, from: incoming.next.clone() });
         }
+        silent
     }
 
-    /// Handles a received chunk.
-    pub(super) fn handle_chunk(&mut self, now: Instant, id: RangeId, sender: NodeId, part: Part) {
-        let Part::Chunk { last, from, pairs, next } = part else { return };
-        let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
-        let Some(incoming) = incoming.filter(|it| it.meta.last == last && it.from == sender && it.next == from) else {
-            return;
+    /// Writes the [awaited](Self::awaited_key) chunk.
+    pub(crate) fn write_chunk(
+        &mut self,
+        now: Instant,
+        id: RangeId,
+        chunk: Page,
+        kv: &KvShard,
+        blobs: &mut ReplicaBlobs,
+    ) {
+        let incoming = self.incoming.get_mut(&id).expect("the chunk is awaited");
+        let writing = Stage::Writing { is_last: chunk.next.is_none() };
+        let Stage::Waiting { install, .. } = std::mem::replace(&mut incoming.stage, writing) else {
+            unreachable!("the chunk is awaited")
         };
-        // If the next key does not advance, the transfer would never end.
-        if next.as_ref().is_some_and(|next| *next <= from) {
-            return self.fail_incoming(now, id, &"it does not end");
-        }
-        let Stage::Waiting { install, .. } = &mut incoming.stage else { return };
-        self.blobs.take_chunk(id, sender, last.index, &pairs);
-        let step = InstallStep { install: install.take(), pairs, finish: None };
-        incoming.stage = Stage::Writing { is_last: next.is_none() };
-        incoming.next = next.unwrap_or_default();
+        blobs.take_chunk(id, incoming.from, incoming.meta.last.index, &chunk.pairs);
+        incoming.next = chunk.next.unwrap_or_default();
         incoming.received_at = now;
         incoming.chunks += 1;
-        self.push_step(id, step);
-    }
-
-    fn push_step(&mut self, id: RangeId, step: InstallStep) {
         self.last_request += 1;
-        let request = self.last_request;
-        if let Some(incoming) = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut()) {
-            incoming.request = request;
-            self.kv.install(SpaceId(id.0), request, step);
+        incoming.request = self.last_request;
+        kv.install(SpaceId(id.0), incoming.request, InstallStep { install, pairs: chunk.pairs, finish: None });
+    }
+
+    /// Begins the last step of the transfers that are ready for it. The log is durable up to `durable`.
+    pub(crate) fn finish(&mut self, durable: Token, ranges: &mut Ranges, kv: &KvShard, blobs: &ReplicaBlobs) {
+        for (&id, incoming) in self.incoming.iter_mut().filter(|(_, it)| matches!(it.stage, Stage::Written { .. })) {
+            let range = ranges.get_mut(&id).expect("a removal abandons the transfer");
+            if !range.space.is_idle() || durable < incoming.needs || !blobs.has_snapshot(id) {
+                continue;
+            }
+            let Stage::Written { install } = std::mem::replace(&mut incoming.stage, Stage::Finishing) else {
+                unreachable!("just seen")
+            };
+            range.replacement = Replacement::Running;
+            self.last_request += 1;
+            incoming.request = self.last_request;
+            let finish = Some((incoming.meta.last.index.0, write_meta(Vec::new(), &incoming.meta)));
+            kv.install(
+                SpaceId(id.0),
+                incoming.request,
+                InstallStep { install: Some(install), pairs: Vec::new(), finish },
+            );
         }
     }
 
-    fn finish_incoming(&mut self, id: RangeId) {
-        let Some(incoming) = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut()) else { return };
-        let Stage::Written { install } = std::mem::replace(&mut incoming.stage, Stage::Finishing) else { return };
-        let finish = Some((incoming.meta.last.index.0, write_meta(Vec::new(), &incoming.meta)));
-        self.push_step(id, InstallStep { install: Some(install), pairs: Vec::new(), finish });
-    }
-
-    /// Fails a transfer because the sender no longer has the snapshot.
-    pub(super) fn handle_no_snapshot(&mut self, now: Instant, id: RangeId, sender: NodeId, last: LogId) {
-        let incoming = self.ranges.get(&id).and_then(|range| range.incoming.as_ref());
-        let concerns =
-            |it: &Incoming| it.from == sender && it.meta.last == last && matches!(it.stage, Stage::Waiting { .. });
-        if incoming.is_some_and(concerns) {
-            self.fail_incoming(now, id, &"the leader no longer offers it");
-        }
-    }
-
-    /// Handles a completed install step.
-    pub(super) fn handle_install_step(
+    /// Handles a completed step. After the last one, returns the transfer, whose snapshot is now in the base.
+    ///
+    /// # Errors
+    /// The error of the step, unless the transfer was abandoned meanwhile.
+    pub(crate) fn handle_step(
         &mut self,
         now: Instant,
         id: RangeId,
         request: u64,
         result: Result<Option<Box<dyn KvInstall>>, KvError>,
-    ) {
-        let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
-        let Some(incoming) = incoming.filter(|incoming| incoming.request == request) else {
-            // The transfer was abandoned meanwhile.
+        kv: &KvShard,
+    ) -> Result<Option<Incoming>, KvError> {
+        let Some(incoming) = self.incoming.get_mut(&id).filter(|incoming| incoming.request == request) else {
             if let Ok(Some(install)) = result {
-                self.kv.abandon(SpaceId(id.0), install);
+                kv.abandon(SpaceId(id.0), install);
             }
-            return;
+            return Ok(None);
         };
-        match (result, &incoming.stage) {
-            (Ok(Some(install)), Stage::Writing { is_last: true }) => {
-                incoming.stage = Stage::Written { install };
-            }
-            (Ok(Some(install)), _) => {
-                incoming.stage = Stage::Waiting { install: Some(install), ask_at: now };
-            }
-            (Ok(None), _) => self.installed(now, id),
-            (Err(error @ (KvError::NoSpace { .. } | KvError::Corrupt { .. })), _) => {
-                self.fail_incoming(now, id, &error);
-            }
-            (Err(error), _) => (self.fatal)(&format!("{id}: {error}; {}", error.advice())),
-        }
-    }
-
-    /// Reopens the space, which now holds the snapshot, and notifies Raft.
-    fn installed(&mut self, now: Instant, id: RangeId) {
-        self.receiving.remove(&id);
-        let Some(range) = self.ranges.get_mut(&id) else { return };
-        let Some(Incoming { meta, queued, chunks, .. }) = range.incoming.take() else { return };
-        match self.kv.open(SpaceId(id.0)) {
-            Ok(space) => range.install(space, &meta),
-            Err(error) => return (self.fatal)(&format!("{id}: the snapshot just installed cannot be opened: {error}")),
-        }
-        self.restart_standby(id);
-        tracing::info!(range = %id, last = %meta.last, pieces = chunks, "a snapshot was installed");
-        self.with_group(id, |group| group.handle_snapshot_installed(now, &meta));
-        match queued {
-            Some((from, next)) if next.last.index > meta.last.index => self.begin_incoming(now, id, from, next),
-            // The installed snapshot already covers the queued one.
-            Some(_) => self.with_group(id, |group| group.handle_snapshot_failed(now)),
-            None => {}
-        }
+        let Some(install) = result? else { return Ok(self.incoming.remove(&id)) };
+        incoming.stage = match incoming.stage {
+            Stage::Writing { is_last: true } => Stage::Written { install },
+            Stage::Writing { is_last: false } => Stage::Waiting { install: Some(install), ask_at: now },
+            _ => unreachable!("only a chunk's step leaves the install unfinished"),
+        };
+        Ok(None)
     }
 }

@@ -4,16 +4,18 @@
 //! The log keeps the entries after the snapshot during the transfer, and afterwards while the peer is catching up.
 //! Otherwise a busy range would compact past each snapshot before it is installed.
 
-use super::catch_up::{Content, Fate};
-use super::entry::read_meta;
-use super::frame::Part;
-use super::shard::Host;
-use crate::kv::{KvError, KvSnapshot, Page, SpaceId};
+use super::outbox::Outbox;
+use crate::host::config::Replication;
+use crate::host::frame::Part;
+use crate::host::replica::{Ranges, Replicas};
+use crate::host::write::Checkpoints;
+use crate::kv::{KvError, KvMetrics, KvShard, KvSnapshot, Page, SpaceId};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
 use bifro_core::timing::OFFER_IDLE_TIMEOUT;
-use bifro_raft::{Group, Index, LogId};
+use bifro_raft::{Group, Index, LogId, Multi, SnapshotMeta};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Snapshots that a shard sends to one node at a time, unless a range awaits that node. Each costs a checkpoint, and
@@ -24,7 +26,7 @@ const QUEUED_RETRY: Duration = Duration::from_secs(1);
 
 /// The snapshots that one range offers to its peers.
 #[derive(Default)]
-pub(super) struct Offers {
+struct RangeOffers {
     /// The peers that wait for a snapshot.
     wanted: BTreeSet<NodeId>,
     /// The peer for which a checkpoint is in progress.
@@ -48,10 +50,10 @@ struct Offer {
     chunk: Option<Chunk>,
 }
 
-struct Chunk {
+pub(super) struct Chunk {
     from: Vec<u8>,
     /// The request id of its read. `None` while it waits for its turn.
-    request: Option<u64>,
+    pub(super) request: Option<u64>,
     /// When it counts as lost. The peer repeats its request also while the chunk crosses a slow link, where a copy
     /// would only make it wait longer.
     lost_at: Option<Instant>,
@@ -64,6 +66,15 @@ struct Reading {
     range: RangeId,
     to: NodeId,
     last: LogId,
+}
+
+/// A chunk that has been read, and must be sent now.
+pub(crate) struct ReadChunk {
+    pub(super) range: RangeId,
+    pub(super) to: NodeId,
+    pub(super) request: u64,
+    pub(super) bytes: usize,
+    pub(super) part: Part,
 }
 
 impl Offer {
@@ -80,12 +91,7 @@ impl Offer {
     }
 }
 
-impl Offers {
-    /// The index after which the log must be kept for peers that are catching up.
-    pub(super) fn needed_after(&self, group: &Group) -> Option<Index> {
-        self.made.iter().filter_map(|(node, offer)| Some(group.matched(*node)?.max(offer.last.index))).min()
-    }
-
+impl RangeOffers {
     /// The peers for which a snapshot is being made, or that have fetched from one within `silence`.
     fn receivers(&self, now: Instant, silence: Duration) -> impl Iterator<Item = NodeId> {
         let is_fetched = move |offer: &Offer| offer.least_lag == u64::MAX && now.since(offer.used_at) < silence;
@@ -93,192 +99,201 @@ impl Offers {
     }
 
     fn is_idle(&self) -> bool {
-        self.wanted.is_empty() && self.made.is_empty()
+        self.wanted.is_empty() && self.making_for.is_none() && self.made.is_empty()
     }
 }
 
 /// The snapshots that a shard sends.
-#[derive(Default)]
-pub(super) struct Offering {
-    /// Ranges with snapshots for peers.
-    ranges: BTreeSet<RangeId>,
+pub(crate) struct Offers {
+    ranges: BTreeMap<RangeId, RangeOffers>,
     reading: HashMap<u64, Reading>,
+    last_request: u64,
+    /// A peer that lags by at most this many entries has caught up.
+    lag_max: u64,
+    idle_timeout: Duration,
+    metrics: Arc<KvMetrics>,
 }
 
-impl Offering {
-    pub(super) fn is_empty(&self) -> bool {
+impl Offers {
+    pub(crate) fn new(config: &Replication, metrics: Arc<KvMetrics>) -> Self {
+        let (lag_max, idle_timeout) = (config.kept_entries / 8, config.transfer_idle_timeout);
+        Self { ranges: BTreeMap::new(), reading: HashMap::new(), last_request: 0, lag_max, idle_timeout, metrics }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
-}
 
-impl Host {
     /// Requests a snapshot for a peer that needs compacted entries.
-    pub(super) fn want_snapshot(&mut self, id: RangeId, to: NodeId) {
-        if let Some(range) = self.ranges.get_mut(&id) {
-            range.offers.made.remove(&to);
-            range.offers.wanted.insert(to);
-            self.offering.ranges.insert(id);
+    pub(crate) fn want(&mut self, id: RangeId, to: NodeId) {
+        let offers = self.ranges.entry(id).or_default();
+        offers.made.remove(&to);
+        offers.wanted.insert(to);
+    }
+
+    /// Drops the snapshots of a range whose leadership has ended. [`Self::drive`] then updates the metric.
+    pub(crate) fn cancel(&mut self, id: RangeId) {
+        if let Some(offers) = self.ranges.get_mut(&id) {
+            *offers = RangeOffers::default();
         }
+    }
+
+    /// The index after which the log must be kept for peers that are catching up.
+    pub(crate) fn needed_after(&self, group: &Group) -> Option<Index> {
+        let made = &self.ranges.get(&group.identity().range)?.made;
+        made.iter().filter_map(|(node, offer)| Some(group.matched(*node)?.max(offer.last.index))).min()
     }
 
     /// When the next delayed snapshot may start.
-    pub(super) fn next_offer(&self) -> Option<Instant> {
-        let waiting = self.offering.ranges.iter().filter_map(|id| self.ranges.get(id));
-        let waiting = waiting.filter(|range| !range.offers.wanted.is_empty() && !range.space.is_checkpointing());
-        waiting.map(|range| range.checkpoint_at.max(range.offers.queued_until)).min()
+    pub(crate) fn next_timeout(&self, ranges: &Ranges, checkpoints: &Checkpoints) -> Option<Instant> {
+        let waiting =
+            self.ranges.iter().filter(|(id, it)| !it.wanted.is_empty() && !ranges[*id].space.is_checkpointing());
+        waiting.map(|(id, offers)| checkpoints.retry_at(*id).max(offers.queued_until)).min()
     }
 
     /// Starts the requested snapshots, and drops those that are no longer needed.
-    pub(super) fn drive_offers(&mut self, now: Instant) {
-        if self.offering.is_empty() {
+    pub(crate) fn drive(&mut self, now: Instant, replicas: &mut Replicas, checkpoints: &Checkpoints) {
+        if self.is_empty() {
             return;
         }
-        let (mut receivers, mut sent_bytes) = (Vec::new(), 0);
-        self.offering.ranges.retain(|id| {
-            let (Some(range), Some(group)) = (self.ranges.get_mut(id), self.multi.group(*id)) else { return false };
-            let (last, lag_max) = (group.last().index, self.replication.kept_entries / 8);
-            range.offers.made.retain(|node, offer| {
-                group.matched(*node).is_some_and(|matched| offer.is_needed(now, (matched, last), lag_max))
-            });
-            range.offers.wanted.retain(|node| group.is_behind(*node));
-            receivers.extend(range.offers.receivers(now, self.replication.transfer_idle_timeout));
-            sent_bytes += range.offers.made.values().map(|offer| offer.sent_bytes).sum::<u64>();
-            !range.offers.is_idle()
-        });
-        self.kv.metrics().moving_sent_bytes.set(sent_bytes);
-        for id in &self.offering.ranges {
-            let (Some(range), Some(group)) = (self.ranges.get_mut(id), self.multi.group(*id)) else { continue };
-            if range.offers.wanted.is_empty() || range.offers.making_for.is_some() || now < range.checkpoint_at {
+        self.drop_unneeded(now, &replicas.multi);
+        let mut receivers = Vec::from_iter(self.ranges.values().flat_map(|it| it.receivers(now, self.idle_timeout)));
+        for (&id, offers) in &mut self.ranges {
+            if offers.wanted.is_empty() || offers.making_for.is_some() || now < checkpoints.retry_at(id) {
                 continue;
             }
+            let group = replicas.multi.group(id).expect("the offers of removed replicas were just dropped");
             let has_room = |node| receivers.iter().filter(|&&other| other == node).count() < SNAPSHOTS_MAX;
-            let Some(to) = range.offers.wanted.iter().copied().find(|&node| has_room(node) || group.awaits(node))
-            else {
-                range.offers.queued_until = now + QUEUED_RETRY;
+            let Some(to) = offers.wanted.iter().copied().find(|&node| has_room(node) || group.awaits(node)) else {
+                offers.queued_until = now + QUEUED_RETRY;
                 continue;
             };
             // One at a time. A snapshot contains all applied entries, so it reaches the start of the log.
-            range.offers.making_for = range.snapshot().then_some(to);
-            receivers.extend(range.offers.making_for);
+            let has_begun = replicas.range_mut(id).snapshot();
+            if has_begun {
+                offers.making_for = Some(to);
+                receivers.push(to);
+            }
         }
+    }
+
+    fn drop_unneeded(&mut self, now: Instant, multi: &Multi) {
+        self.ranges.retain(|id, offers| {
+            let Some(group) = multi.group(*id) else { return false };
+            offers.made.retain(|node, offer| {
+                let last = group.last().index;
+                group.matched(*node).is_some_and(|matched| offer.is_needed(now, (matched, last), self.lag_max))
+            });
+            offers.wanted.retain(|node| group.is_behind(*node));
+            !offers.is_idle()
+        });
+        let made = self.ranges.values().flat_map(|offers| offers.made.values());
+        self.metrics.moving_sent_bytes.set(made.map(|offer| offer.sent_bytes).sum());
     }
 
     /// Offers a completed snapshot to the peer for which it was made.
-    pub(super) fn offer(&mut self, now: Instant, id: RangeId, snapshot: KvSnapshot) {
-        let Some(range) = self.ranges.get_mut(&id) else { return };
-        let Some(meta) = read_meta(&snapshot.state().meta) else {
-            return (self.fatal)(&format!("{id}: the checkpoint just made has a damaged record"));
-        };
+    pub(crate) fn handle_made(&mut self, now: Instant, group: &mut Group, meta: SnapshotMeta, snapshot: KvSnapshot) {
         // No peer is waiting if the leadership has ended meanwhile.
-        let Some(to) = range.offers.making_for.take().filter(|to| range.offers.wanted.remove(to)) else { return };
-        let offer = Offer {
-            last: meta.last,
-            snapshot: Some(snapshot),
-            used_at: now,
-            least_lag: u64::MAX,
-            sent_bytes: 0,
-            chunk: None,
-        };
-        range.offers.made.insert(to, offer);
-        self.with_group(id, |group| group.offer_snapshot(now, to, meta));
+        let Some(offers) = self.ranges.get_mut(&group.identity().range) else { return };
+        let Some(to) = offers.making_for.take().filter(|to| offers.wanted.contains(to)) else { return };
+        offers.wanted.remove(&to);
+        let (last, snapshot) = (meta.last, Some(snapshot));
+        offers.made.insert(to, Offer { last, snapshot, used_at: now, least_lag: u64::MAX, sent_bytes: 0, chunk: None });
+        group.offer_snapshot(now, to, meta);
     }
 
-    /// Notifies Raft that the checkpoint for a snapshot has failed.
-    pub(super) fn withdraw(&mut self, now: Instant, id: RangeId) {
-        let Some(range) = self.ranges.get_mut(&id) else { return };
-        if range.offers.making_for.take().is_some() {
-            for to in std::mem::take(&mut range.offers.wanted) {
-                self.with_group(id, |group| group.handle_snapshot_unavailable(now, to));
-            }
+    /// A checkpoint has failed. Notifies Raft if it was for a snapshot.
+    pub(crate) fn withdraw(&mut self, now: Instant, id: RangeId, multi: &mut Multi) {
+        let Some(offers) = self.ranges.get_mut(&id).filter(|offers| offers.making_for.is_some()) else { return };
+        offers.making_for = None;
+        let group = multi.input(id).expect("a removal cancels the offers");
+        for to in std::mem::take(&mut offers.wanted) {
+            group.handle_snapshot_unavailable(now, to);
         }
     }
 
-    /// Handles a peer's request for a chunk.
-    pub(super) fn handle_chunk_request(&mut self, now: Instant, id: RangeId, to: NodeId, last: LogId, from: Vec<u8>) {
-        let offer = self.ranges.get_mut(&id).and_then(|range| range.offers.made.get_mut(&to));
-        let Some(offer) = offer.filter(|offer| offer.last == last) else {
-            return self.send(to, id, Part::NoSnapshot { last });
-        };
+    /// Handles a peer's request for a chunk. Returns false if the snapshot is not on offer.
+    pub(crate) fn handle_request(&mut self, now: Instant, id: RangeId, to: NodeId, last: LogId, from: Vec<u8>) -> bool {
+        let patience = self.idle_timeout / 2;
+        let Some(offer) = self.offer_mut(id, to).filter(|offer| offer.last == last) else { return false };
         offer.used_at = now;
         match offer.chunk.as_mut().filter(|chunk| chunk.from == from) {
-            Some(chunk) => {
-                if chunk.lost_at.take_if(|at| *at <= now).is_some() {
-                    (chunk.request, chunk.patience) = (None, chunk.patience.saturating_mul(2));
-                }
+            Some(chunk) if chunk.lost_at.is_some_and(|at| at <= now) => {
+                *chunk = Chunk { from, request: None, lost_at: None, patience: chunk.patience.saturating_mul(2) };
             }
-            None => {
-                let patience = self.replication.transfer_idle_timeout / 2;
-                offer.chunk = Some(Chunk { from, request: None, lost_at: None, patience });
-            }
+            Some(_) => {}
+            None => offer.chunk = Some(Chunk { from, request: None, lost_at: None, patience }),
         }
-        self.catch_ups.add(to, id);
+        true
     }
 
-    fn offer_to(&self, id: RangeId, to: NodeId) -> Option<&Offer> {
-        self.ranges.get(&id)?.offers.made.get(&to)
+    fn offer(&self, id: RangeId, to: NodeId) -> Option<&Offer> {
+        self.ranges.get(&id)?.made.get(&to)
+    }
+
+    fn offer_mut(&mut self, id: RangeId, to: NodeId) -> Option<&mut Offer> {
+        self.ranges.get_mut(&id)?.made.get_mut(&to)
+    }
+
+    /// The chunk that the peer has requested last.
+    pub(super) fn chunk(&self, id: RangeId, to: NodeId) -> Option<&Chunk> {
+        self.offer(id, to)?.chunk.as_ref()
     }
 
     /// Whether [`Self::read_chunk`] has something to read.
     pub(super) fn owes_chunk(&self, id: RangeId, to: NodeId) -> bool {
-        let chunk = self.offer_to(id, to).filter(|offer| offer.snapshot.is_some()).and_then(|it| it.chunk.as_ref());
-        chunk.is_some_and(|chunk| chunk.request.is_none())
+        self.offer(id, to).is_some_and(|offer| offer.snapshot.is_some())
+            && self.chunk(id, to).is_some_and(|chunk| chunk.request.is_none())
     }
 
     pub(super) fn reads_chunk(&self, id: RangeId, to: NodeId) -> bool {
-        self.offering.reading.values().any(|reading| (reading.range, reading.to) == (id, to))
+        self.reading.values().any(|reading| (reading.range, reading.to) == (id, to))
     }
 
-    /// The next request confirms a chunk. If it asks for a copy, that comes late, so the window shrinks as it should.
-    pub(super) fn fate_of_chunk(&self, id: RangeId, to: NodeId, request: u64) -> Fate {
-        match self.offer_to(id, to).and_then(|offer| offer.chunk.as_ref()) {
-            Some(chunk) if chunk.request == Some(request) => Fate::InFlight,
-            Some(_) => Fate::Confirmed,
-            None => Fate::Void,
-        }
-    }
-
-    /// Begins to read the chunk that the peer has requested.
-    pub(super) fn read_chunk(&mut self, id: RangeId, to: NodeId, bytes_max: usize) {
-        let offer = self.ranges.get_mut(&id).and_then(|range| range.offers.made.get_mut(&to));
-        let Some(Offer { last, snapshot, chunk: Some(chunk), .. }) = offer else { return };
-        let Some(snapshot) = snapshot.take() else { return };
+    /// Begins to read the chunk that is [owed](Self::owes_chunk) to the peer.
+    pub(super) fn read_chunk(&mut self, id: RangeId, to: NodeId, bytes_max: usize, kv: &KvShard) {
         self.last_request += 1;
-        chunk.request = Some(self.last_request);
-        self.kv.read_snapshot(SpaceId(id.0), self.last_request, snapshot, chunk.from.clone(), bytes_max);
-        self.offering.reading.insert(self.last_request, Reading { range: id, to, last: *last });
+        let request = self.last_request;
+        let offer = self.offer_mut(id, to).expect("a chunk is owed");
+        let (Some(snapshot), Some(chunk)) = (offer.snapshot.take(), &mut offer.chunk) else {
+            unreachable!("a chunk is owed")
+        };
+        chunk.request = Some(request);
+        kv.read_snapshot(SpaceId(id.0), request, snapshot, chunk.from.clone(), bytes_max);
+        let last = offer.last;
+        self.reading.insert(request, Reading { range: id, to, last });
     }
 
-    /// Sends a chunk that has been read.
-    pub(super) fn handle_chunk_read(
+    /// Handles a completed read. Returns the chunk if the peer still waits for it.
+    pub(crate) fn handle_read(
         &mut self,
         now: Instant,
         request: u64,
         snapshot: KvSnapshot,
         result: Result<Page, KvError>,
-    ) {
-        let Some(Reading { range: id, to, last }) = self.offering.reading.remove(&request) else { return };
-        let made = self.ranges.get_mut(&id).map(|range| &mut range.offers.made);
-        let Some(offer) = made.and_then(|made| made.get_mut(&to)).filter(|offer| offer.last == last) else { return };
-        match result {
-            Ok(Page { pairs, next }) => {
-                offer.snapshot = Some(snapshot);
-                let Some(chunk) = offer.chunk.as_mut().filter(|chunk| chunk.request == Some(request)) else { return };
-                chunk.lost_at = Some(now + chunk.patience);
-                let (from, bytes) =
-                    (chunk.from.clone(), pairs.iter().map(|(key, value)| key.len() + value.len()).sum());
-                if self.multi.group(id).is_some_and(|group| group.membership().learners.contains(&to)) {
-                    offer.sent_bytes += bytes as u64;
-                }
-                self.note_piece(now, id, to, Content::Chunk(request), bytes, bytes);
-                self.send_in(self.lane_of_pieces(id, to), to, id, Part::Chunk { last, from, pairs, next });
-            }
+        multi: &Multi,
+        outbox: &mut Outbox,
+    ) -> Option<ReadChunk> {
+        let Reading { range: id, to, last } = self.reading.remove(&request).expect("the engine answers once");
+        let made = &mut self.ranges.get_mut(&id)?.made;
+        let offer = made.get_mut(&to).filter(|offer| offer.last == last)?;
+        let Page { pairs, next } = match result {
+            Ok(page) => page,
             Err(error) => {
                 tracing::error!(range = %id, %to, %error, "a snapshot for a peer cannot be read; another one is made");
-                if let Some(range) = self.ranges.get_mut(&id) {
-                    range.offers.made.remove(&to);
-                }
-                self.send(to, id, Part::NoSnapshot { last });
+                made.remove(&to);
+                outbox.send(to, id, Part::NoSnapshot { last });
+                return None;
             }
+        };
+        offer.snapshot = Some(snapshot);
+        let chunk = offer.chunk.as_mut().filter(|chunk| chunk.request == Some(request))?;
+        chunk.lost_at = Some(now + chunk.patience);
+        let bytes = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if multi.group(id).is_some_and(|group| group.membership().learners.contains(&to)) {
+            offer.sent_bytes += bytes as u64;
         }
+        let part = Part::Chunk { last, from: chunk.from.clone(), pairs, next };
+        Some(ReadChunk { range: id, to, request, bytes, part })
     }
 }

@@ -1,11 +1,11 @@
 //! Reads of records that a machine's owner requests while this node leads.
 
-use super::shard::Host;
+use super::scanner::{Reader, Scanned, Scanner};
+use crate::host::replica::Ranges;
 use crate::kv::{KvError, Page, Pair, Priority, Scan};
 use bifro_core::ids::RangeId;
 use bifro_core::span::Span;
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 
 /// The maximum number of concurrent base reads per shard, by [`Priority`]. Further reads wait. Reads served from memory
 /// do not count.
@@ -36,7 +36,7 @@ impl Read {
     }
 }
 
-/// The answer to [`Host::read`].
+/// The answer to a [`Read`].
 #[derive(Debug)]
 pub struct ReadDone {
     /// The range.
@@ -57,17 +57,80 @@ struct Wanted {
 }
 
 /// The owner's reads on one shard.
-#[derive(Default)]
-pub(super) struct Reads {
+pub(crate) struct Reads {
     /// By priority.
     waiting: [VecDeque<Wanted>; Priority::ALL.len()],
     running: [usize; Priority::ALL.len()],
     /// Reads in progress, by request.
     in_flight: HashMap<u64, Wanted>,
-    done: Vec<ReadDone>,
+    pub(crate) done: Vec<ReadDone>,
+    scanner: Scanner,
 }
 
 impl Reads {
+    pub(crate) fn new() -> Self {
+        let (waiting, running, in_flight, done) = Default::default();
+        Self { waiting, running, in_flight, done, scanner: Scanner::new(Reader::Reads) }
+    }
+
+    pub(crate) fn begin(&mut self, range: RangeId, read: Read, ranges: &mut Ranges) {
+        let priority = read.priority;
+        self.waiting[priority as usize].push_back(Wanted { range, read, page: None });
+        self.drive(priority, ranges);
+    }
+
+    /// Cancels the reads of a range whose leadership has ended. Their places are free at once, because a replica that
+    /// is deleted gives no results.
+    pub(crate) fn cancel(&mut self, range: RangeId, ranges: &mut Ranges) {
+        self.waiting.iter_mut().for_each(|waiting| waiting.retain(|wanted| wanted.range != range));
+        self.done.retain(|done| done.range != range);
+        for (_, wanted) in self.in_flight.extract_if(|_, wanted| wanted.range == range) {
+            self.running[wanted.read.priority as usize] -= 1;
+        }
+        Priority::ALL.into_iter().for_each(|priority| self.drive(priority, ranges));
+    }
+
+    /// Handles a completed read of the base. Returns its error, unless the read was cancelled.
+    pub(crate) fn handle_page(
+        &mut self,
+        request: u64,
+        page: Result<Page, KvError>,
+        ranges: &mut Ranges,
+    ) -> Result<(), KvError> {
+        let Some(wanted) = self.in_flight.remove(&request) else { return Ok(()) };
+        self.running[wanted.read.priority as usize] -= 1;
+        self.finish(wanted, page?);
+        Priority::ALL.into_iter().for_each(|priority| self.drive(priority, ranges));
+        Ok(())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    fn drive(&mut self, priority: Priority, ranges: &mut Ranges) {
+        let lane = priority as usize;
+        while self.running[lane] < READS_MAX[lane]
+            && let Some(wanted) = self.waiting[lane].pop_front()
+        {
+            // The owner may ask before it has learned of a removal.
+            let Some(range) = ranges.get_mut(&wanted.range) else { continue };
+            let scans = wanted.read.spans.iter().map(|span| Scan::of(span.clone(), wanted.read.limits)).collect();
+            match self.scanner.scan(&mut range.space, scans, priority) {
+                Scanned::Now(page) => self.finish(wanted, page),
+                Scanned::Later(request) => {
+                    self.running[lane] += 1;
+                    self.in_flight.insert(request, wanted);
+                }
+                Scanned::Busy => {
+                    self.waiting[lane].push_front(wanted);
+                    break;
+                }
+            }
+        }
+    }
+
     /// Answers a read, or has it go on with the records that the page refers to.
     fn finish(&mut self, Wanted { range, mut read, page: first }: Wanted, page: Page) {
         read.spans.clear();
@@ -83,79 +146,5 @@ impl Reads {
         }
         read.limits.0 = usize::MAX;
         self.waiting[read.priority as usize].push_front(Wanted { range, read, page: Some(page) });
-    }
-}
-
-impl Host {
-    /// Requests applied records of a range that this node leads. [`Host::take_reads`] returns the result, unless the
-    /// leadership ends first. A read error in the base ends the process.
-    pub fn read(&mut self, range: RangeId, read: Read) {
-        let priority = read.priority;
-        self.reads.waiting[priority as usize].push_back(Wanted { range, read, page: None });
-        self.drive_reads(priority);
-    }
-
-    /// Takes the completed results of [`Host::read`].
-    pub fn take_reads(&mut self) -> Vec<ReadDone> {
-        std::mem::take(&mut self.reads.done)
-    }
-
-    /// Whether [`Host::take_reads`] has any.
-    pub fn has_reads(&self) -> bool {
-        !self.reads.done.is_empty()
-    }
-
-    /// Cancels the reads of a range whose leadership has ended. Their places are free at once, because a replica that
-    /// is deleted gives no results.
-    pub(super) fn cancel_reads(&mut self, range: RangeId) {
-        let Reads { waiting, running, in_flight, done } = &mut self.reads;
-        waiting.iter_mut().for_each(|waiting| waiting.retain(|wanted| wanted.range != range));
-        done.retain(|done| done.range != range);
-        for (_, wanted) in in_flight.extract_if(|_, wanted| wanted.range == range) {
-            running[wanted.read.priority as usize] -= 1;
-        }
-        Priority::ALL.into_iter().for_each(|priority| self.drive_reads(priority));
-    }
-
-    fn drive_reads(&mut self, priority: Priority) {
-        let lane = priority as usize;
-        while self.reads.running[lane] < READS_MAX[lane] {
-            let Some(wanted) = self.reads.waiting[lane].pop_front() else { return };
-            let Some(range) = self.ranges.get_mut(&wanted.range) else { continue };
-            let Read { spans, limits, .. } = &wanted.read;
-            let scans: Arc<[Scan]> = spans.iter().map(|span| Scan::of(span.clone(), *limits)).collect();
-            if range.space.is_all_hot() {
-                self.reads.finish(wanted, range.space.scan_buffer(&scans));
-                continue;
-            }
-            self.last_request += 1;
-            if !range.space.scan(self.last_request, scans, priority) {
-                // The range is at its limit of concurrent reads.
-                return self.reads.waiting[lane].push_front(wanted);
-            }
-            self.reads.running[lane] += 1;
-            self.reads.in_flight.insert(self.last_request, wanted);
-        }
-    }
-
-    /// Whether a read of the base is one of the owner's.
-    pub(super) fn is_owners_read(&self, request: u64) -> bool {
-        self.reads.in_flight.contains_key(&request)
-    }
-
-    /// Handles the result of one of the owner's reads.
-    pub(super) fn handle_owners_read(&mut self, request: u64, page: Result<Page, KvError>) {
-        let Some(wanted) = self.reads.in_flight.remove(&request) else { return };
-        self.reads.running[wanted.read.priority as usize] -= 1;
-        match page {
-            Ok(page) => self.reads.finish(wanted, page),
-            Err(error) => self.fail(wanted.range, &error),
-        }
-        Priority::ALL.into_iter().for_each(|priority| self.drive_reads(priority));
-    }
-
-    /// Ends the process because a range's records cannot be read.
-    pub fn fail(&self, range: RangeId, error: &dyn std::error::Error) {
-        (self.fatal)(&format!("{range} cannot be read: {error}"));
     }
 }

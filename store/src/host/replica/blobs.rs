@@ -6,14 +6,14 @@
 //! A follower does without a blob that its leader lacks. The leader had that blob when it appended the entry, so it has
 //! since applied the deletion of the reference. Therefore a node that catches up fetches only what is still needed.
 //!
-//! Until the reference is applied, the blob is *pinned*, which protects it from [collection](super::marking).
+//! Until the reference is applied, the blob is *pinned*, which protects it from collection (`marking.rs`).
 
-use super::{Gate, Host};
+use super::range::Gate;
+use crate::blobs::BlobPort;
 use bifro_core::blob::{Blob, BlobId};
 use bifro_core::changes::{Changes, referenced_blob};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::span::Pair;
-use bifro_core::time::Instant;
 use bifro_raft::{Body, Entry, EntryKind, Index, Message};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// sends them again.
 const DELAYED_BYTES_MAX: usize = 4 << 20;
 
-/// The host's request to store a blob on this node. [`Host::blob_stored`] answers it.
+/// The host's request to store a blob on this node. `Host::blob_stored` answers it.
 #[derive(Debug)]
 pub struct BlobRequest {
     /// The range that needs the blob.
@@ -67,8 +67,8 @@ impl RangeBlobs {
 }
 
 /// The blobs that the replicas of a shard wait for, or have pinned.
-#[derive(Default)]
-pub(super) struct ReplicaBlobs {
+pub(crate) struct ReplicaBlobs {
+    pub(crate) port: BlobPort,
     ranges: BTreeMap<RangeId, RangeBlobs>,
     requests: Vec<BlobRequest>,
     last_token: u64,
@@ -76,7 +76,7 @@ pub(super) struct ReplicaBlobs {
 }
 
 /// The blobs to which an entry adds references, each with the entry's index.
-pub(super) fn pins_of(entry: &Entry) -> impl Iterator<Item = (Index, BlobId)> {
+pub(crate) fn pins_of(entry: &Entry) -> impl Iterator<Item = (Index, BlobId)> {
     Changes::blobs(data_of(entry)).map(|id| (entry.id.index, id))
 }
 
@@ -93,6 +93,10 @@ fn size_of_append(message: &Message) -> usize {
 }
 
 impl ReplicaBlobs {
+    pub(crate) const fn new(port: BlobPort) -> Self {
+        Self { port, ranges: BTreeMap::new(), requests: Vec::new(), last_token: 0, delayed_bytes: 0 }
+    }
+
     fn request(&mut self, range: RangeId, leader: Option<NodeId>, blobs: impl Iterator<Item = Arc<Blob>>) -> Needed {
         self.last_token += 1;
         let (token, first) = (self.last_token, self.requests.len());
@@ -101,32 +105,34 @@ impl ReplicaBlobs {
         Needed { token, unanswered: ids.len(), ids }
     }
 
-    pub(super) fn pin(&mut self, range: RangeId, pins: Vec<(Index, BlobId)>) {
+    pub(crate) fn pin(&mut self, range: RangeId, pins: Vec<(Index, BlobId)>) {
         if !pins.is_empty() {
             self.ranges.entry(range).or_default().pins.extend(pins);
         }
     }
 
     /// The first batch that must not be proposed yet.
-    pub(super) fn first_blocked(&self, range: RangeId) -> Option<Gate> {
+    pub(crate) fn first_blocked(&self, range: RangeId) -> Option<Gate> {
         self.ranges.get(&range)?.unproposed.iter().find(|(_, needed)| needed.unanswered > 0).map(|(gate, _)| *gate)
     }
 
     /// The batches up to `gate` are in the log up to `index`.
-    pub(super) fn note_proposed(&mut self, range: RangeId, gate: Gate, index: Index) {
+    pub(crate) fn note_proposed(&mut self, range: RangeId, gate: Gate, index: Index) {
         let Some(blobs) = self.ranges.get_mut(&range) else { return };
         while let Some((_, needed)) = blobs.unproposed.pop_front_if(|(of, _)| *of <= gate) {
             blobs.pins.extend(needed.ids.into_iter().map(|id| (index, id)));
         }
     }
 
-    pub(super) fn end_leadership(&mut self, range: RangeId) {
-        self.ranges.entry(range).and_modify(|blobs| blobs.unproposed.clear());
+    pub(crate) fn end_leadership(&mut self, range: RangeId) {
+        if let Some(blobs) = self.ranges.get_mut(&range) {
+            blobs.unproposed.clear();
+        }
     }
 
     /// Returns a message unless it has to wait for blobs, or behind entries that do.
     #[inline]
-    pub(super) fn admit(&mut self, range: RangeId, from: NodeId, message: Message) -> Option<Message> {
+    pub(crate) fn admit(&mut self, range: RangeId, from: NodeId, message: Message) -> Option<Message> {
         let is_behind = || self.ranges.get(&range).is_some_and(|blobs| !blobs.appends.is_empty());
         match &message.body {
             Body::Append { entries, .. } if is_behind() || entries.iter().flat_map(pins_of).next().is_some() => {
@@ -165,7 +171,8 @@ impl ReplicaBlobs {
         self.delayed_bytes -= dropped.map(|delayed| size_of_append(&delayed.message)).sum::<usize>();
     }
 
-    fn pop_admitted(&mut self, range: RangeId) -> Option<(NodeId, Message)> {
+    /// The next message that has waited, and may now go to its group.
+    pub(crate) fn pop_admitted(&mut self, range: RangeId) -> Option<(NodeId, Message)> {
         let blobs = self.ranges.get_mut(&range)?;
         let Delayed { from, message, .. } = blobs.appends.pop_front_if(|first| first.needed.unanswered == 0)?;
         blobs.pins.extend(entries_of(&message).iter().flat_map(pins_of));
@@ -174,7 +181,7 @@ impl ReplicaBlobs {
     }
 
     /// Requests the blobs of a chunk of the snapshot that ends at `index`.
-    pub(super) fn take_chunk(&mut self, range: RangeId, from: NodeId, index: Index, pairs: &[Pair]) {
+    pub(crate) fn take_chunk(&mut self, range: RangeId, from: NodeId, index: Index, pairs: &[Pair]) {
         let blobs = pairs.iter().filter_map(|(key, value)| referenced_blob(key, value).map(Blob::pending));
         let needed = self.request(range, Some(from), blobs);
         if needed.unanswered > 0 {
@@ -185,16 +192,18 @@ impl ReplicaBlobs {
     }
 
     /// Whether the chunks so far have all their blobs.
-    pub(super) fn has_snapshot(&self, range: RangeId) -> bool {
+    pub(crate) fn has_snapshot(&self, range: RangeId) -> bool {
         self.ranges.get(&range).is_none_or(|blobs| blobs.chunks.is_empty())
     }
 
-    pub(super) fn abandon_snapshot(&mut self, range: RangeId) {
-        self.ranges.entry(range).and_modify(|blobs| blobs.chunks.clear());
+    pub(crate) fn abandon_snapshot(&mut self, range: RangeId) {
+        if let Some(blobs) = self.ranges.get_mut(&range) {
+            blobs.chunks.clear();
+        }
     }
 
     /// Drops the pins for which `is_applied` holds.
-    pub(super) fn unpin(&mut self, is_applied: impl Fn(RangeId, Index) -> bool) {
+    pub(crate) fn unpin(&mut self, is_applied: impl Fn(RangeId, Index) -> bool) {
         self.ranges.retain(|range, blobs| {
             blobs.pins.retain(|(index, _)| !is_applied(*range, *index));
             !blobs.pins.is_empty() || blobs.needed().next().is_some()
@@ -202,7 +211,7 @@ impl ReplicaBlobs {
     }
 
     /// All blobs that are pinned, or are about to be.
-    pub(super) fn pinned(&mut self) -> BTreeSet<BlobId> {
+    pub(crate) fn pinned(&mut self) -> BTreeSet<BlobId> {
         let mut all = BTreeSet::new();
         for blobs in self.ranges.values_mut() {
             all.extend(blobs.pins.iter().map(|(_, id)| id));
@@ -210,42 +219,32 @@ impl ReplicaBlobs {
         }
         all
     }
-}
 
-impl Host {
-    /// The batch that was recorded last is not proposed before these blobs are stored.
-    #[inline]
-    pub fn require(&mut self, range: RangeId, blobs: Vec<Arc<Blob>>) {
-        if !blobs.is_empty() && self.ranges.get(&range).is_some_and(|hosted| hosted.is_known_to_lead()) {
-            let needed = self.blobs.request(range, None, blobs.into_iter());
-            let gate = self.recorded(range);
-            self.blobs.ranges.entry(range).or_default().unproposed.push_back((gate, needed));
-        }
+    /// The batch with this gate is not proposed before these blobs are stored.
+    pub(crate) fn require(&mut self, range: RangeId, gate: Gate, blobs: Vec<Arc<Blob>>) {
+        let needed = self.request(range, None, blobs.into_iter());
+        self.ranges.entry(range).or_default().unproposed.push_back((gate, needed));
     }
 
-    /// The blobs that must be stored on this node since the last call.
-    pub fn take_blob_requests(&mut self) -> Vec<BlobRequest> {
-        std::mem::take(&mut self.blobs.requests)
+    pub(crate) fn take_requests(&mut self) -> Vec<BlobRequest> {
+        std::mem::take(&mut self.requests)
     }
 
-    /// The blob of a request is stored, or the replica can do without it. Call [`Host::end_turn`] later in the turn.
-    pub fn blob_stored(&mut self, now: Instant, range: RangeId, token: u64) {
-        let Some(blobs) = self.blobs.ranges.get_mut(&range) else { return };
+    /// One blob of a request is stored.
+    pub(crate) fn handle_stored(&mut self, range: RangeId, token: u64) {
+        let Some(blobs) = self.ranges.get_mut(&range) else { return };
         let Some(needed) = blobs.needed().find(|needed| needed.token == token) else { return };
         needed.unanswered -= 1;
         blobs.chunks.retain(|needed| needed.unanswered > 0);
-        while let Some((from, message)) = self.blobs.pop_admitted(range) {
-            self.handle_batch(now, from, vec![(range, message)]);
-        }
     }
 
-    /// No node has sent the blob of a request, and its leader is gone.
-    pub fn blob_failed(&mut self, now: Instant, range: RangeId, token: u64) {
-        let Some(blobs) = self.blobs.ranges.get(&range) else { return };
+    /// A blob of a request will not come. Returns true if the incoming snapshot needs it.
+    pub(crate) fn handle_failed(&mut self, range: RangeId, token: u64) -> bool {
+        let Some(blobs) = self.ranges.get(&range) else { return false };
+        let is_of_snapshot = blobs.chunks.iter().any(|needed| needed.token == token);
         if blobs.appends.iter().any(|delayed| delayed.needed.token == token) {
-            self.blobs.drop_appends(range);
-        } else if blobs.chunks.iter().any(|needed| needed.token == token) {
-            self.fail_incoming(now, range, &"its node is gone");
+            self.drop_appends(range);
         }
+        is_of_snapshot
     }
 }

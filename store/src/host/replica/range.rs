@@ -1,16 +1,11 @@
-//! The host's state for one replica.
+//! The state of one replica beside its Raft group: its space, its gates and its leadership.
 
-use super::bundles::Needed;
-use super::entry::write_meta;
-use super::incoming::Incoming;
-use super::inherited::Claim;
-use super::load::Load;
-use super::offers::Offers;
 use super::standby::Standby;
+use crate::host::entry::write_meta;
 use crate::kv::KvSpace;
 use bifro_core::changes::{Change, Changes, RecordError};
 use bifro_core::time::Instant;
-use bifro_raft::{HardState, Index, LogId, Membership, SnapshotMeta, Term, WriteId};
+use bifro_raft::{HardState, Index, LogId, Membership, SnapshotMeta, Term};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
@@ -24,28 +19,27 @@ pub struct Gate(pub u64);
 /// The bits that count the batches of a leadership. At 100,000 batches per second they last for years.
 const BATCH_BITS: u32 = 44;
 /// The maximum number of leaderships of one range in one process, across all its local replicas.
-pub(super) const LEADERSHIPS_MAX: u64 = u64::MAX >> BATCH_BITS;
+pub(crate) const LEADERSHIPS_MAX: u64 = u64::MAX >> BATCH_BITS;
 
 /// How many no-op entries an idle range may collect before it is checkpointed. Each new leader appends one.
 const IDLE_ENTRIES_MAX: u64 = 64;
 
 /// A range that has applied fewer bytes since its checkpoint is quiet. A checkpoint writes about a tenth of this in
 /// syncs alone, and 256 quiet ranges keep at most 64 MiB in the log.
-pub(super) const QUIET_BYTES_MAX: usize = 256 << 10;
+pub(crate) const QUIET_BYTES_MAX: usize = 256 << 10;
 
-/// Appends that the log refused for lack of space.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RefusedAppend {
-    /// The first index to write again.
-    pub(super) from: Index,
-    /// When to retry.
-    pub(super) retry_at: Instant,
-    /// The last write reported durable since the refusal, not counting the refused entries.
-    pub(super) durable: Option<WriteId>,
+/// Whether a snapshot is about to replace a replica's space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replacement {
+    None,
+    /// The snapshot is being received. It is installed once no job uses the space.
+    Pending,
+    /// The last step is in progress, and cannot be cancelled. The new space would not know a read that begins now.
+    Running,
 }
 
-pub(super) struct HostedRange {
-    pub(super) space: KvSpace,
+pub(crate) struct HostedRange {
+    pub(crate) space: KvSpace,
     /// Batches not proposed yet, in order.
     waiting: VecDeque<Vec<u8>>,
     waiting_bytes: usize,
@@ -59,43 +53,26 @@ pub(super) struct HostedRange {
     /// Bytes of the entries that were applied since the last checkpoint began.
     applied_bytes: usize,
     /// No entry of a later term has changed the records.
-    pub(super) changed_in: Term,
+    pub(crate) changed_in: Term,
     /// The applied membership and the entry that set it. Checkpoints store this one, because it cannot be rolled back.
     members: (LogId, Membership),
     /// Since when no leader is known. `None` if one is known, or if the role has not changed since startup.
-    pub(super) leaderless_since: Option<Instant>,
+    pub(crate) leaderless_since: Option<Instant>,
     /// Term and vote as handed to the log.
-    pub(super) hard_state: HardState,
+    pub(crate) hard_state: HardState,
     /// The term in which this replica leads, set once all earlier entries are applied.
     leadership: Option<Term>,
     /// The leadership last reported to the owner. While the two differ, recorded changes come from a stale machine.
     reported: Option<Term>,
     leaderships_left: u64,
-    pub(super) refused: Option<RefusedAppend>,
-    /// Set if it writes bundles, and so has no Raft group.
-    pub(super) bundles: Option<Needed>,
-    pub(super) claims: Vec<Claim>,
-    /// The earliest time to retry a failed checkpoint.
-    pub(super) checkpoint_at: Instant,
-    /// The log asks for a checkpoint.
-    pub(super) is_pinning: bool,
-    /// The periodic checkpoint round has reached this range.
-    pub(super) is_reclaim_due: bool,
-    /// The checkpoint in progress was requested by the log.
-    pub(super) is_unpinning: bool,
-    /// The owner's load in progress.
-    pub(super) load: Option<Load>,
     /// The records that are kept in memory for the next load.
-    pub(super) standby: Option<Standby>,
-    /// Snapshots for peers.
-    pub(super) offers: Offers,
-    /// The snapshot being received.
-    pub(super) incoming: Option<Incoming>,
+    pub(crate) standby: Option<Standby>,
+    pub(crate) replacement: Replacement,
 }
 
 impl HostedRange {
     /// Creates a replica at `checkpoint`. `leaderships_left` carries over from the range's previous replica.
-    pub(super) fn new(space: KvSpace, checkpoint: SnapshotMeta, hard_state: HardState, leaderships_left: u64) -> Self {
+    pub(crate) fn new(space: KvSpace, checkpoint: SnapshotMeta, hard_state: HardState, leaderships_left: u64) -> Self {
         let start = Gate(leaderships_left << BATCH_BITS);
         Self {
             space,
@@ -113,22 +90,13 @@ impl HostedRange {
             leadership: None,
             reported: None,
             leaderships_left,
-            refused: None,
-            bundles: None,
-            claims: Vec::new(),
-            checkpoint_at: Instant::default(),
-            is_pinning: false,
-            is_reclaim_due: false,
-            is_unpinning: false,
-            load: None,
             standby: None,
-            offers: Offers::default(),
-            incoming: None,
+            replacement: Replacement::None,
         }
     }
 
     /// Queues a batch. Returns false and drops it if it is not from the current leadership. Its gate then stays closed.
-    pub(super) fn record(&mut self, changes: Vec<u8>) -> bool {
+    pub(crate) fn record(&mut self, changes: Vec<u8>) -> bool {
         self.recorded = Gate(self.recorded.0 + 1);
         if !self.is_known_to_lead() {
             return false;
@@ -139,34 +107,29 @@ impl HostedRange {
     }
 
     /// Whether this replica leads and the owner knows.
-    pub(super) fn is_known_to_lead(&self) -> bool {
+    pub(crate) fn is_known_to_lead(&self) -> bool {
         self.leadership.is_some() && self.leadership == self.reported
     }
 
-    /// Whether the last step of a snapshot is replacing the space. The new space would not know a read that begins now.
-    pub(super) fn is_being_replaced(&self) -> bool {
-        self.incoming.as_ref().is_some_and(Incoming::is_finishing)
-    }
-
-    pub(super) const fn leaderships_left(&self) -> u64 {
+    pub(crate) const fn leaderships_left(&self) -> u64 {
         self.leaderships_left
     }
 
-    pub(super) const fn leadership(&self) -> Option<Term> {
+    pub(crate) const fn leadership(&self) -> Option<Term> {
         self.leadership
     }
 
-    pub(super) const fn applied_id(&self) -> LogId {
+    pub(crate) const fn applied_id(&self) -> LogId {
         self.applied_id
     }
 
     /// The applied membership, with the entry that set it or a later one.
-    pub(super) const fn members(&self) -> &(LogId, Membership) {
+    pub(crate) const fn members(&self) -> &(LogId, Membership) {
         &self.members
     }
 
     /// Marks the replica as the leader of `term`. All earlier entries must be applied.
-    pub(super) fn begin_leadership(&mut self, term: Term) {
+    pub(crate) fn begin_leadership(&mut self, term: Term) {
         self.leadership = Some(term);
     }
 
@@ -175,20 +138,18 @@ impl HostedRange {
     /// Another leader may still commit entries that were already proposed. They are then applied as usual, and the next
     /// machine loads them from the space. The answers held for their gates are dropped with the old machine, which a
     /// client sees as a lost answer.
-    pub(super) fn end_leadership(&mut self) {
+    pub(crate) fn end_leadership(&mut self) {
         self.leadership = None;
         self.waiting.clear();
         self.waiting_bytes = 0;
         self.proposed.clear();
-        self.load = None;
-        self.offers = Offers::default();
     }
 
     /// Records that the start or end of a leadership was reported to the owner.
     ///
     /// # Panics
     /// After a million leaderships.
-    pub(super) fn mark_reported(&mut self, leadership: Option<Term>) {
+    pub(crate) fn mark_reported(&mut self, leadership: Option<Term>) {
         self.reported = leadership;
         if leadership.is_some() {
             assert!(
@@ -201,22 +162,25 @@ impl HostedRange {
         }
     }
 
-    pub(super) const fn recorded(&self) -> Gate {
+    pub(crate) const fn recorded(&self) -> Gate {
         self.recorded
     }
 
-    pub(super) const fn applied(&self) -> Gate {
+    pub(crate) const fn applied(&self) -> Gate {
         self.applied
     }
 
-    pub(super) const fn waiting_bytes(&self) -> usize {
+    pub(crate) const fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }
 
     /// Takes the next proposal: as many whole batches as fit, and at least one. They are all before `blocked`.
-    pub(super) fn next_proposal(&mut self, bytes_max: usize, blocked: Option<Gate>) -> Option<Bytes> {
+    pub(crate) fn next_proposal(&mut self, bytes_max: usize, blocked: Option<Gate>) -> Option<Bytes> {
         let staying = blocked.map_or(0, |gate| (self.recorded.0 + 1 - gate.0) as usize);
-        let mut proposal = (self.waiting.len() > staying).then(|| self.waiting.pop_front())??;
+        if self.waiting.len() <= staying {
+            return None;
+        }
+        let mut proposal = self.waiting.pop_front()?;
         while self.waiting.len() > staying
             && let Some(next) = self.waiting.pop_front_if(|next| proposal.len() + next.len() <= bytes_max)
         {
@@ -227,20 +191,20 @@ impl HostedRange {
     }
 
     /// Returns a rejected proposal to the front of the queue.
-    pub(super) fn put_back(&mut self, proposal: Bytes) {
+    pub(crate) fn put_back(&mut self, proposal: Bytes) {
         self.waiting_bytes += proposal.len();
         self.waiting.push_front(proposal.into());
     }
 
     /// Records that Raft accepted a proposal. It covers all batches that are no longer queued. Returns the last.
-    pub(super) fn proposed(&mut self, at: Index) -> Gate {
+    pub(crate) fn proposed(&mut self, at: Index) -> Gate {
         let gate = Gate(self.recorded.0 - self.waiting.len() as u64);
         self.proposed.push_back((at, gate));
         gate
     }
 
     /// The index of the last proposal, or else of the last entry that is applied.
-    pub(super) fn last_proposed(&self) -> Index {
+    pub(crate) fn last_proposed(&self) -> Index {
         self.proposed.back().map_or(self.applied_id.index, |(index, _)| *index)
     }
 
@@ -248,7 +212,7 @@ impl HostedRange {
     ///
     /// # Errors
     /// If the entry cannot be decoded. The range must not continue then.
-    pub(super) fn apply(&mut self, id: LogId, data: &[u8]) -> Result<(), RecordError> {
+    pub(crate) fn apply(&mut self, id: LogId, data: &[u8]) -> Result<(), RecordError> {
         for change in Changes::read(data) {
             let change = change?;
             if let Some(standby) = &mut self.standby {
@@ -267,7 +231,7 @@ impl HostedRange {
     }
 
     /// Advances the applied index to `id`, and opens the gates up to it.
-    pub(super) fn mark_applied(&mut self, id: LogId) {
+    pub(crate) fn mark_applied(&mut self, id: LogId) {
         self.space.set_applied(id.index.0);
         self.applied_id = id;
         while let Some((_, gate)) = self.proposed.pop_front_if(|(index, _)| *index <= id.index) {
@@ -276,54 +240,50 @@ impl HostedRange {
     }
 
     /// Applies a membership entry and returns the previous membership. Call [`Self::mark_applied`] next.
-    pub(super) fn set_members(&mut self, id: LogId, members: Membership) -> (LogId, Membership) {
+    pub(crate) fn set_members(&mut self, id: LogId, members: Membership) -> (LogId, Membership) {
         std::mem::replace(&mut self.members, (id, members))
     }
 
     /// Replaces the space with an installed snapshot.
-    pub(super) fn install(&mut self, space: KvSpace, meta: &SnapshotMeta) {
+    pub(crate) fn install(&mut self, space: KvSpace, meta: &SnapshotMeta) {
         self.space = space;
+        self.replacement = Replacement::None;
         (self.applied_id, self.changed_in) = (meta.last, meta.last.term);
         self.members = (meta.last, meta.membership.clone());
     }
 
-    /// Whether a checkpoint should start. It must not while another is in progress, while an incoming snapshot is about
-    /// to replace the space, or while the membership is unknown, since no replica could start from such a checkpoint.
-    pub(super) fn wants_checkpoint(&self) -> bool {
-        let behind = self.is_behind() || self.is_reclaim_due && !self.space.is_rested();
-        let sound = self.incoming.is_none() && !self.members.1.is_empty();
-        behind
-            && sound
-            && !self.space.is_checkpointing()
-            && (self.is_pinning || self.is_reclaim_due || self.space.wants_checkpoint())
+    /// A checkpoint must not start while another is in progress, while a snapshot is about to replace the space, or
+    /// while the membership is unknown, since no replica could start from such a checkpoint.
+    pub(crate) fn may_checkpoint(&self) -> bool {
+        !self.space.is_checkpointing() && self.replacement == Replacement::None && !self.members.1.is_empty()
     }
 
     /// Whether it has applied changes since its last checkpoint began.
-    pub(super) const fn has_changed_since_checkpoint(&self) -> bool {
+    pub(crate) const fn has_changed_since_checkpoint(&self) -> bool {
         self.applied_bytes > 0
     }
 
-    const fn is_behind(&self) -> bool {
+    /// Whether it has applied entries that no checkpoint has.
+    pub(crate) const fn is_behind(&self) -> bool {
         self.applied_id.index.0 > self.space.checkpointed()
     }
 
     /// Whether a checkpoint would reclaim too little log and base space to be worth a sync.
-    pub(super) fn is_rested(&self) -> bool {
+    pub(crate) fn is_rested(&self) -> bool {
         let entries = self.applied_id.index.0.saturating_sub(self.space.checkpointed());
         entries < IDLE_ENTRIES_MAX && self.space.buffer_bytes() == 0 && self.space.is_rested()
     }
 
     /// Whether it has changed so little that a checkpoint would free almost nothing.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.applied_bytes < QUIET_BYTES_MAX && self.space.is_rested() && !self.space.has_deletions()
     }
 
-    /// Starts a checkpoint of the applied state.
-    pub(super) fn checkpoint(&mut self) {
+    /// Starts a checkpoint of the applied state. If the range `rests`, the base also reclaims its deleted data.
+    pub(crate) fn checkpoint(&mut self, rests: bool) {
         self.applied_bytes = 0;
-        self.is_unpinning = std::mem::take(&mut self.is_pinning);
-        let (meta, is_busy) = (self.checkpoint_meta(), !self.is_unpinning && self.space.wants_checkpoint());
-        if std::mem::take(&mut self.is_reclaim_due) && !is_busy {
+        let meta = self.checkpoint_meta();
+        if rests {
             self.space.rest(&meta);
         } else {
             self.space.checkpoint(&meta);
@@ -331,7 +291,7 @@ impl HostedRange {
     }
 
     /// Starts a checkpoint that also yields a snapshot.
-    pub(super) fn snapshot(&mut self) -> bool {
+    pub(crate) fn snapshot(&mut self) -> bool {
         let meta = self.checkpoint_meta();
         self.space.snapshot(&meta)
     }

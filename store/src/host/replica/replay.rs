@@ -3,29 +3,37 @@
 //! A replica learns only from its leader which entries are committed. So all logs become due when the node joins its
 //! cluster. From then on, clients of other nodes wait for this shard, and its turns must be short.
 
-use super::shard::Host;
 use bifro_core::ids::RangeId;
-use bifro_raft::Group;
+use bifro_raft::{Group, Multi};
+use std::collections::BTreeSet;
 
-impl Host {
+/// The replicas that have applied nothing since the start.
+#[derive(Default)]
+pub(crate) struct Replays {
+    waiting: BTreeSet<RangeId>,
+}
+
+impl Replays {
     /// Makes a restored replica wait for its turn, if it has entries to apply.
-    pub(super) fn queue_replay(&mut self, id: RangeId, group: &mut Group) {
-        if group.applied() < group.last().index && !group.membership().is_sole_voter(self.genesis.node) {
+    pub(super) fn queue(&mut self, group: &mut Group) {
+        let identity = group.identity();
+        if group.applied() < group.last().index && !group.membership().is_sole_voter(identity.node) {
             group.pause_applying(true);
-            self.unreplayed.insert(id);
+            self.waiting.insert(identity.range);
         }
     }
 
     /// A waiting range that can apply its log now, or no longer has to.
-    pub(super) fn replay_due(&self) -> Option<RangeId> {
+    pub(crate) fn due(&self, multi: &Multi) -> Option<RangeId> {
         let is_due = |group: &Group| group.applied() < group.committed() || group.applied() == group.last().index;
-        self.unreplayed.iter().copied().find(|&id| self.multi.group(id).is_none_or(is_due))
+        self.waiting.iter().copied().find(|&id| multi.group(id).is_none_or(is_due))
     }
 
-    pub(super) fn drive_replays(&mut self) {
-        if let Some(id) = self.replay_due() {
-            self.unreplayed.remove(&id);
-            self.with_group(id, |group| group.pause_applying(false));
+    pub(crate) fn drive(&mut self, multi: &mut Multi) {
+        let Some(id) = self.due(multi) else { return };
+        self.waiting.remove(&id);
+        if let Some(group) = multi.input(id) {
+            group.pause_applying(false);
         }
     }
 }

@@ -1,21 +1,19 @@
 //! Reports on the local replicas, for operators.
 
+use super::Replicas;
 use super::range::HostedRange;
-use super::shard::Host;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ranges::ReplicaReport;
 use bifro_core::time::Instant;
 use bifro_raft::{Group, Index, LogId, Role, Term};
 
-impl Host {
-    /// Reports on each local replica, in order. The owner fills in what the machines hold.
-    pub fn report(&self, now: Instant) -> Vec<ReplicaReport> {
-        let report = |(id, range)| match self.multi.group(id) {
-            Some(group) => report_of(now, group, range),
-            None => report_of_bundled(id, self.genesis.node, range),
-        };
-        self.ranges.iter().map(report).collect()
-    }
+/// Reports on each replica, in order.
+pub(crate) fn report(now: Instant, replicas: &Replicas) -> Vec<ReplicaReport> {
+    let report = |(id, range)| match replicas.multi.group(id) {
+        Some(group) => report_of(now, group, range),
+        None => report_of_bundled(id, replicas.node, range),
+    };
+    replicas.ranges.iter().map(report).collect()
 }
 
 fn report_of_bundled(id: RangeId, node: NodeId, range: &HostedRange) -> ReplicaReport {

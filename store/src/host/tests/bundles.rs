@@ -140,7 +140,7 @@ fn old_bundles_stay_until_their_ranges_have_checkpoints_on_all_shards() {
     for left in [10, 0] {
         assert_eq!(rig.bundles(), 10);
         rig.pin();
-        rig.turn_until(|rig| rig.host.ranges.values().all(|range| range.claims.is_empty()));
+        rig.turn_until(|rig| ![A, B].into_iter().any(|range| rig.host.bundles.has_claims(range)));
         rig.turn_until(|rig| rig.host.log.port.durable() == rig.host.log.last_token());
         assert_eq!(rig.bundles(), left);
         std::mem::swap(&mut rig.host, &mut other);

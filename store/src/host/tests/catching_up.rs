@@ -1,6 +1,6 @@
 //! A voter that returns gets what it has missed in pieces, from the log or from a snapshot.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, RANGE};
 use bifro_core::ports::Lane;
 use std::time::Duration;
 
@@ -40,11 +40,11 @@ fn a_lane_that_stands_still_collects_little_and_fails_no_transfer() {
     for mut cluster in returned() {
         cluster.net.bulk_delay = Duration::from_secs(3_600);
         cluster.until("the first piece", |cluster| cluster.net.bytes[Lane::Bulk as usize] > 0);
-        let receiving = cluster.host(2).receiving.clone();
+        let receiving = cluster.host(2).installs.get(RANGE).is_some();
         let end = cluster.now + cluster.settings.replication.transfer_idle_timeout * 4 / 3;
         while cluster.now < end {
             cluster.round();
-            assert_eq!(cluster.host(2).receiving, receiving);
+            assert_eq!(cluster.host(2).installs.get(RANGE).is_some(), receiving);
         }
         assert!(cluster.net.bytes[Lane::Bulk as usize] < MISSED_BYTES / 4, "{:?}", cluster.net.bytes);
     }

@@ -20,7 +20,7 @@ fn a_range_that_has_changed_little_waits_six_hours_for_its_checkpoint_unless_it_
     pass(&mut rig, Duration::from_secs(6 * 3_600 - 100));
     assert_eq!(figure(&rig, "kv_checkpoints"), 0);
     pass(&mut rig, Duration::from_secs(200));
-    rig.turn_until(|rig| figure(rig, "kv_checkpoints") == 1 && rig.host.ranges[&A].is_rested());
+    rig.turn_until(|rig| figure(rig, "kv_checkpoints") == 1 && rig.host.replicas.ranges[&A].is_rested());
     let gate = rig.record(A, b"k", None);
     rig.wait(A, gate);
     pass(&mut rig, Duration::from_secs(65));
@@ -32,7 +32,7 @@ fn an_idle_range_has_a_checkpoint_within_minutes_and_then_none() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut rig = Rig::open(&dir, config());
     let gates =
-        [A, B].map(|range| (range, rig.record(range, b"k", Some(&vec![1; super::super::range::QUIET_BYTES_MAX]))));
+        [A, B].map(|range| (range, rig.record(range, b"k", Some(&vec![1; crate::host::replica::QUIET_BYTES_MAX]))));
     gates.into_iter().for_each(|(range, gate)| rig.wait(range, gate));
     pass(&mut rig, Duration::from_secs(50));
     assert_eq!(figure(&rig, "kv_checkpoints"), 0);
@@ -70,7 +70,7 @@ fn a_busy_range_has_a_part_of_the_memory_that_idle_ones_do_not_use() {
         let gate = rig.record(A, &[key], Some(&[0; 10_000]));
         rig.wait(A, gate);
     }
-    assert!(!rig.host.ranges[&A].space.is_checkpointing() && figure(&rig, "kv_checkpoints") == 0);
+    assert!(!rig.host.replicas.ranges[&A].space.is_checkpointing() && figure(&rig, "kv_checkpoints") == 0);
     assert!((70_000..80_000).contains(&rig.host.held_bytes()));
     rig.record(A, b"more", Some(&[0; 10_000]));
     rig.turn_until(|rig| figure(rig, "kv_checkpoints") == 1);

@@ -8,6 +8,8 @@
 use super::super::*;
 use super::Records;
 use super::standby::assert_standby_is_current;
+use crate::fatal::Fatal;
+use crate::host::replica::Replacement;
 use crate::wal::Durability;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ports::Lane;
@@ -16,6 +18,7 @@ use bifro_core::span::Span;
 use bifro_core::time::Instant;
 use bifro_raft::{Config, Group, Membership};
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const RANGE: RangeId = RangeId(7);
@@ -113,7 +116,7 @@ impl Cluster {
     }
 
     pub(super) fn group(&self, at: usize) -> Option<&Group> {
-        self.seats[at].as_ref()?.host.multi.group(RANGE)
+        self.seats[at].as_ref()?.host.replicas.multi.group(RANGE)
     }
 
     pub(super) fn cut_off(&mut self, at: usize) {
@@ -182,7 +185,7 @@ impl Cluster {
             seat.release(&mut self.acknowledged);
             seat.handle_changes(&self.acknowledged);
             seat.host.end_turn(self.now);
-            seat.host.multi.groups().for_each(Group::validate);
+            seat.host.replicas.multi.groups().for_each(Group::validate);
             seat.release(&mut self.acknowledged);
             is_idle &= seat.host.is_quiet();
             let frames: Vec<_> = seat.host.take_frames().collect();
@@ -230,7 +233,10 @@ impl Cluster {
     pub(super) fn check_standby(&self, at: usize) {
         let seat = self.seats[at].as_ref().expect("it is up");
         // The last step of a snapshot changes the base before the host knows.
-        let Some(range) = seat.host.ranges.get(&RANGE).filter(|range| range.incoming.is_none()) else { return };
+        let Some(range) = seat.host.replicas.ranges.get(&RANGE).filter(|range| range.replacement == Replacement::None)
+        else {
+            return;
+        };
         if range.standby.as_ref().expect("every replica has one").is_warm() {
             assert_standby_is_current(&seat.host, RANGE);
         }

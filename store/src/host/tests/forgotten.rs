@@ -23,7 +23,7 @@ fn leave(dir: &tempfile::TempDir, last: u64) -> Records {
         rig.wait(A, gate);
     }
     rig.host.handle_wal_event(rig.now, WalEvent::Pinned { group: GROUP });
-    rig.turn_until(|rig| rig.host.multi.group(A).is_some_and(|group| group.log_start() == group.last()));
+    rig.turn_until(|rig| rig.host.replicas.multi.group(A).is_some_and(|group| group.log_start() == group.last()));
     for key in 3..3 + last {
         let gate = rig.record(A, &number(key), Some(b"in the log"));
         rig.wait(A, gate);
@@ -80,6 +80,6 @@ fn a_replica_without_term_and_entries_does_not_start_since_there_may_have_been_s
 #[test]
 fn a_node_does_not_vote_again_in_a_term_that_it_may_have_voted_in() {
     let known = HardState { removed: LogId::new(1, 7), ..HardState::default() };
-    let state = super::super::restore::replace_lost_hard_state(known, LogId::new(3, 9), NodeId(5));
+    let state = crate::host::node::restore::replace_lost_hard_state(known, LogId::new(3, 9), NodeId(5));
     assert_eq!(state, HardState { term: Term(4), vote: Some(NodeId(5)), removed: LogId::new(1, 7) });
 }

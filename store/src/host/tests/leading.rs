@@ -142,7 +142,7 @@ fn a_new_leader_is_given_everything_page_by_page() {
         cluster.until("the next one leads", |cluster| cluster.leader() == Some(next));
         let loaded = cluster.seats[next].as_ref().map(|seat| seat.loaded.clone());
         assert_eq!(loaded.as_ref(), Some(&cluster.acknowledged));
-        let is_all_hot = cluster.host(next).ranges[&RANGE].space.is_all_hot();
+        let is_all_hot = cluster.host(next).replicas.ranges[&RANGE].space.is_all_hot();
         assert_eq!(is_all_hot, buffer_bytes == usize::MAX);
     }
 }

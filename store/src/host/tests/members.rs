@@ -26,7 +26,7 @@ fn change(cluster: &mut Cluster, voters: &[usize], learners: &[usize]) {
 
 fn is_gone(cluster: &Cluster, at: usize) -> bool {
     let host = cluster.seats[at].as_ref().map(|seat| &seat.host);
-    host.is_some_and(|host| host.membership(RANGE).is_none() && host.removals.is_absent(RANGE))
+    host.is_some_and(|host| host.membership(RANGE).is_none() && host.removals.absent(RANGE).is_some())
 }
 
 /// Otherwise it would get a vote, and the range might lose its majority.
@@ -107,7 +107,7 @@ fn a_removal_that_a_crash_cuts_short_is_finished_at_the_start() {
     let leader = cluster.await_leader();
     let removed = (leader + 1) % 3;
     let has_space = |cluster: &Cluster| {
-        let range = cluster.seats[removed].as_ref().and_then(|seat| seat.host.ranges.get(&RANGE));
+        let range = cluster.seats[removed].as_ref().and_then(|seat| seat.host.replicas.ranges.get(&RANGE));
         range.is_some_and(|range| range.space.checkpointed() > 0)
     };
     cluster.until("there is something to remove", has_space);

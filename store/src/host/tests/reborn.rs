@@ -68,7 +68,7 @@ fn leave(dir: &tempfile::TempDir, compacted: Compacted, last: u64) -> Records {
         (3..13).for_each(|key| rig.fill(IDLE, key));
     }
     rig.host.handle_wal_event(rig.now, WalEvent::Pinned { group: GroupId(IDLE.0) });
-    rig.turn_until(|rig| rig.host.multi.group(IDLE).is_some_and(|group| group.log_start() == group.last()));
+    rig.turn_until(|rig| rig.host.replicas.multi.group(IDLE).is_some_and(|group| group.log_start() == group.last()));
     rig.fill(BUSY, 0);
     let newest = *files(dir.path(), ".raftlog").keys().last().expect("a file");
     rig.busy_until(|| files(dir.path(), ".raftlog").keys().next().is_some_and(|oldest| *oldest > newest));

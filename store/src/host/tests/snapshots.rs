@@ -1,7 +1,7 @@
 //! Replicas whose log was compacted away while they were gone.
 
 use super::cluster::{Cluster, RANGE};
-use crate::host::range::HostedRange;
+use crate::host::replica::{HostedRange, Replacement};
 use crate::host::{Host, Read};
 use bifro_core::span::{Priority, Span};
 use std::time::Duration;
@@ -36,13 +36,13 @@ fn leave_behind(cluster: &mut Cluster) -> usize {
 }
 
 fn is_receiving(cluster: &Cluster, at: usize) -> bool {
-    cluster.seats[at].as_ref().is_some_and(|seat| seat.host.receiving.contains(&RANGE))
+    cluster.seats[at].as_ref().is_some_and(|seat| seat.host.installs.get(RANGE).is_some())
 }
 
 /// Whether the seat has received more than one chunk.
 fn has_chunks(cluster: &Cluster, at: usize) -> bool {
-    let incoming = cluster.seats[at].as_ref().and_then(|seat| seat.host.ranges.get(&RANGE)?.incoming.as_ref());
-    incoming.is_some_and(|incoming| incoming.chunks() > 1)
+    let incoming = cluster.seats[at].as_ref().and_then(|seat| seat.host.installs.get(RANGE));
+    incoming.is_some_and(|incoming| incoming.chunks > 1)
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn amid_a_snapshot() -> (Cluster, usize) {
 }
 
 fn range(cluster: &Cluster, at: usize) -> &HostedRange {
-    cluster.seats[at].as_ref().and_then(|seat| seat.host.ranges.get(&RANGE)).expect("it has a replica")
+    cluster.seats[at].as_ref().and_then(|seat| seat.host.replicas.ranges.get(&RANGE)).expect("it has a replica")
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn the_search_for_blobs_waits_while_a_snapshot_replaces_the_space() {
     cluster.until("all read from disk", |cluster| (0..3).all(|at| !range(cluster, at).space.is_all_hot()));
     let behind = leave_behind(&mut cluster);
     cluster.net.cut.clear();
-    cluster.until("the last step", |cluster| range(cluster, behind).is_being_replaced());
+    cluster.until("the last step", |cluster| range(cluster, behind).replacement == Replacement::Running);
     cluster.host(behind).begin_marking();
     assert!(cluster.host(behind).continue_marking().is_none() && range(&cluster, behind).space.is_idle());
     cluster.await_agreement(&[0, 1, 2]);
@@ -103,12 +103,12 @@ fn cancelled_reads_keep_no_place_although_they_have_no_result_yet() {
     cluster.until("it reads from disk", |cluster| !range(cluster, leader).space.is_all_hot());
     let host = cluster.host(leader);
     let begins = |host: &mut Host| {
-        let before = host.last_request;
+        let before = host.reads.in_flight();
         host.read(RANGE, Read { priority: Priority::Background, ..Read::new(0, vec![Span::ALL], (1, 1)) });
-        host.last_request > before && host.is_owners_read(host.last_request)
+        host.reads.in_flight() > before
     };
     assert!((0..100).any(|_| !begins(host)), "there is a limit");
-    host.cancel_reads(RANGE);
+    host.reads.cancel(RANGE, &mut host.replicas.ranges);
     assert!(begins(host));
 }
 
@@ -190,7 +190,7 @@ fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
         cluster.group(behind).is_some_and(|group| group.last().index >= end)
     });
     cluster.until("the log is kept for nobody", |cluster| {
-        cluster.seats.iter().flatten().all(|seat| seat.host.offering.is_empty())
+        cluster.seats.iter().flatten().all(|seat| seat.host.offers.is_empty())
     });
 }
 
@@ -200,7 +200,7 @@ fn the_leader_counts_a_replica_as_complete_only_after_its_snapshot() {
     let complete = |cluster: &Cluster| {
         let hosts = || cluster.seats.iter().flatten().map(|seat| &seat.host);
         let leader = hosts().find(|host| host.leads(RANGE))?;
-        Some(hosts().filter(|host| leader.is_complete_on(RANGE, host.genesis.node)).count())
+        Some(hosts().filter(|host| leader.is_complete_on(RANGE, host.replicas.node)).count())
     };
     assert_eq!(complete(&cluster), Some(2));
     cluster.until("all count", |cluster| complete(cluster) == Some(3));

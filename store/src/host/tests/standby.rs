@@ -3,12 +3,13 @@
 use super::cluster::{Cluster, RANGE, STANDBY_KEYS};
 use super::random::{disturb, settle};
 use super::*;
+use crate::host::read::LOAD_PAGE;
 use crate::kv::Scan;
 use bifro_core::changes::Changes;
 use bifro_core::rng::Prng;
 use bifro_core::span::Span;
 
-const ALL: Scan = Scan { from: Vec::new(), to: None, limit: 0, bytes_max: 0 };
+const ALL: Scan = Scan { from: Vec::new(), to: None, limit: LOAD_PAGE.0, bytes_max: LOAD_PAGE.1 };
 
 /// Checks a warm standby against its space.
 pub(super) fn assert_standby_is_current(host: &Host, id: RangeId) {
@@ -18,7 +19,7 @@ pub(super) fn assert_standby_is_current(host: &Host, id: RangeId) {
         Ok(())
     });
     took.expect("readable");
-    let standby = host.ranges[&id].standby.as_ref().expect("every replica has one");
+    let standby = host.replicas.ranges[&id].standby.as_ref().expect("every replica has one");
     assert!(standby.page(&ALL).pairs == stored, "the standby differs from its space");
 }
 
@@ -87,7 +88,7 @@ fn load(rig: &mut Rig) -> Records {
     rig.host.begin_load(A, vec![Span::ALL]);
     let mut loaded = Records::new();
     loop {
-        rig.turn_until(|rig| !rig.host.changes.is_empty());
+        rig.turn_until(|rig| !rig.host.replicas.changes.is_empty());
         for change in rig.host.take_changes() {
             let Change::Loaded { pairs, is_last, .. } = change else { panic!("{change:?}") };
             loaded.extend(pairs.into_iter().map(|(key, value)| (key.into_vec(), value.into_vec())));
@@ -111,7 +112,7 @@ fn a_load_takes_records_from_a_warm_standby_and_none_from_a_cold_one() {
     rig.turn_until(|rig| figure(rig, "standbys_cold") == 0);
     assert_eq!(load(&mut rig), rig.records(A));
     assert_eq!(figures(&rig), [0, 60 * 17, 60]);
-    rig.host.restart_standby(A);
+    rig.host.standbys.restart(A, rig.host.replicas.range_mut(A));
     assert_eq!(figures(&rig), [1, 0, 60]);
 }
 
@@ -121,21 +122,16 @@ fn changes_before_and_behind_the_page_that_is_being_read_are_not_missed() {
     let mut rig = checkpointed(&dir);
     rig.host.keep_standby(A, STANDBY_KEYS);
     let mut rng = Prng::new(1);
-    for index in rig.host.ranges[&A].applied_id().index.0 + 1.. {
-        let range = rig.host.ranges.get_mut(&A).expect("hosted");
+    for index in rig.host.replicas.ranges[&A].applied_id().index.0 + 1.. {
+        let range = rig.host.replicas.ranges.get_mut(&A).expect("hosted");
         if range.standby.as_ref().is_some_and(|standby| standby.is_warm()) {
             break;
         }
         // This bypasses the log, so that every turn has a change.
         let id = bifro_raft::LogId { index: bifro_raft::Index(index), ..range.applied_id() };
         range.apply(id, &random_changes(&mut rng)).expect("just written");
-        rig.host.drive_loads();
-        let mut done = Vec::new();
-        rig.host.kv.poll(&mut done);
-        for done in done {
-            let read = rig.host.complete(rig.now, A, done).expect("no checkpoint runs");
-            rig.host.handle_read(A, read);
-        }
+        rig.host.standbys.drive(&mut rig.host.replicas.ranges);
+        rig.host.poll_engine(rig.now);
     }
     assert_standby_is_current(&rig.host, A);
 }
@@ -146,11 +142,11 @@ fn a_standby_larger_than_a_page_is_loaded_in_several() {
     let mut rig = Rig::open(&dir, config());
     rig.host.keep_standby(A, STANDBY_KEYS);
     rig.turn_until(|rig| figure(rig, "standbys_cold") == 0);
-    let count = load::LOAD_PAGE.0 as u64 + 1;
+    let count = LOAD_PAGE.0 as u64 + 1;
     let gate = (0..count).map(|nth| rig.record(A, &[number(30), number(nth)].concat(), Some(b""))).last();
     rig.wait(A, gate.expect("more than none"));
-    let standby = rig.host.ranges[&A].standby.as_ref().expect("kept");
-    assert_eq!(standby.page(&ALL).pairs.len(), load::LOAD_PAGE.0);
+    let standby = rig.host.replicas.ranges[&A].standby.as_ref().expect("kept");
+    assert_eq!(standby.page(&ALL).pairs.len(), LOAD_PAGE.0);
     assert_eq!(load(&mut rig), rig.records(A));
     assert_eq!(figure(&rig, "standby_records_loaded"), count);
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use bifro_core::ids::{ClusterId, NodeId};
+use bifro_genesis::ClusterGenesis;
 
 const RANGES: u64 = 20;
 const VALUE: [u8; 10_000] = [7; 10_000];
@@ -31,7 +32,7 @@ fn waiting(rig: &mut Rig) -> Vec<u64> {
         rig.node.finish_write();
         rig.turn();
     }
-    rig.host.unproposed.iter().map(|range| range.0).collect()
+    rig.host.proposals.waiting().map(|range| range.0).collect()
 }
 
 fn write(rig: &mut Rig, ranges: impl IntoIterator<Item = u64>, key: u8) -> Vec<u64> {
@@ -119,7 +120,7 @@ fn entries_gather_while_a_round_is_under_way_but_not_for_long() {
         ranges.iter().for_each(|&range| _ = leader.record(RangeId(range), b"k", Some(b"v")));
         leader.host.poll(now);
         leader.host.end_turn(now);
-        Vec::from_iter(leader.host.unproposed.iter().map(|range| range.0))
+        Vec::from_iter(leader.host.proposals.waiting().map(|range| range.0))
     };
     assert_eq!(gathered(leader, &[1], now), [0; 0], "an idle shard proposes at once");
     assert_eq!(gathered(leader, &[2, 3], now), [2, 3]);

@@ -1,29 +1,31 @@
 //! Ranges that are never replicated need no Raft. Their entries of one turn share one entry of the log, a *bundle*.
 //!
 //! Each range keeps its own indexes, checkpoints and log start, as if it had written its entries itself. So the next
-//! start can [replay](super::inherited) them, whatever the number of shards is then.
+//! start can replay them (`inherited.rs`), whatever the number of shards is then.
 //!
 //! A bundle is a series of entries, each as its range, its index, its length in four bytes, and its usual encoding.
 
-use super::entry::{Reader, read_meta, write_entry};
-use super::inherited::Claim;
 use super::log::Log;
-use super::range::HostedRange;
-use super::shard::{Host, JOINED_BYTES};
-use crate::wal::{GroupId, Token, WalEntry};
+use crate::host::entry::{Reader, read_meta, write_entry};
+use crate::host::replica::{HostedRange, Ranges};
+use crate::wal::{GroupId, RecoveredGroup, Token, WalEntry};
 use bifro_core::ids::RangeId;
 use bifro_core::range_map::RangeMap;
 use bifro_core::time::Instant;
 use bifro_core::timing::STORAGE_RETRY;
 use bifro_raft::{Entry, EntryKind, Index, LogId};
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
+
+/// Queued batches are joined into entries, and entries into bundles, of about this size.
+pub(crate) const JOINED_BYTES: usize = 1 << 20;
 
 /// While this many bytes are not durable, further changes wait in their ranges. There they count as memory.
 const UNAPPLIED_BYTES_MAX: usize = 8 << 20;
 
 /// The entries of a bundle: range, index and encoding. `None` if it is malformed.
-pub(super) fn entries_of(bundle: &[u8]) -> Option<Vec<(RangeId, u64, &[u8])>> {
+pub(crate) fn entries_of(bundle: &[u8]) -> Option<Vec<(RangeId, u64, &[u8])>> {
     let (mut reader, mut entries) = (Reader(bundle), Vec::new());
     while !reader.ended() {
         entries.push((RangeId(reader.u64()?), reader.u64()?, reader.sized()?));
@@ -31,9 +33,21 @@ pub(super) fn entries_of(bundle: &[u8]) -> Option<Vec<(RangeId, u64, &[u8])>> {
     Some(entries)
 }
 
-/// The bundles that a range still needs: its first entry after the beginning of each checkpoint, with the bundle that
-/// has it.
-pub(super) type Needed = VecDeque<(Index, u64)>;
+/// A range's need for an old group, until its log begins after `last`.
+pub(crate) struct Claim {
+    pub(crate) range: RangeId,
+    pub(crate) last: Index,
+    pub(crate) bundles: Arc<RecoveredGroup>,
+}
+
+/// The bundles that a range still needs.
+#[derive(Default)]
+struct Needs {
+    /// Its first entry after the beginning of each checkpoint, with the bundle that has it.
+    own: VecDeque<(Index, u64)>,
+    /// The bundles of earlier starts.
+    claims: Vec<Claim>,
+}
 
 #[derive(Default)]
 struct Bundle {
@@ -58,27 +72,59 @@ impl Bundle {
 }
 
 /// The bundles of a shard.
-pub(super) struct Bundles {
-    pub(super) group: GroupId,
+pub(crate) struct Bundles {
+    pub(crate) group: GroupId,
+    needs: RangeMap<Needs>,
     /// It takes the entries of this turn.
     open: Bundle,
     unapplied: VecDeque<Bundle>,
     unapplied_bytes: usize,
     /// When the bundles are written again that the log has refused.
-    pub(super) retry_at: Option<Instant>,
+    pub(crate) retry_at: Option<Instant>,
     /// Claims that end when the new start of their range's log is durable.
     ending: VecDeque<(Token, Claim)>,
 }
 
 impl Bundles {
-    pub(super) fn new(group: GroupId) -> Self {
+    pub(crate) fn new(group: GroupId) -> Self {
         let (open, (unapplied, ending)) = (Bundle { index: 1, ..Bundle::default() }, Default::default());
-        Self { group, open, unapplied, unapplied_bytes: 0, retry_at: None, ending }
+        Self { group, needs: RangeMap::default(), open, unapplied, unapplied_bytes: 0, retry_at: None, ending }
+    }
+
+    /// From now on, the range writes bundles.
+    pub(crate) fn add_range(&mut self, id: RangeId) {
+        self.needs.insert(id, Needs::default());
+    }
+
+    pub(crate) fn add_claim(&mut self, claim: Claim) {
+        self.needs_of(claim.range).claims.push(claim);
+    }
+
+    pub(crate) fn has_claims(&self, id: RangeId) -> bool {
+        self.needs.get(&id).is_some_and(|needs| !needs.claims.is_empty())
+    }
+
+    fn needs_of(&mut self, id: RangeId) -> &mut Needs {
+        self.needs.get_mut(&id).expect("a range without a group writes bundles")
+    }
+
+    pub(crate) const fn has_room(&self) -> bool {
+        self.unapplied_bytes < UNAPPLIED_BYTES_MAX
+    }
+
+    /// Adds an entry to the open bundle.
+    pub(crate) fn push(&mut self, id: RangeId, at: LogId, changes: Bytes, log: &mut Log) {
+        self.unapplied_bytes += changes.len();
+        self.open.bytes += changes.len();
+        self.open.entries.push((id, Entry { id: at, kind: EntryKind::Data(changes) }));
+        if self.open.bytes >= JOINED_BYTES {
+            self.close(log);
+        }
     }
 
     /// Hands the open bundle to the log, unless that refuses earlier ones.
     #[inline]
-    pub(super) fn close(&mut self, log: &mut Log) {
+    pub(crate) fn close(&mut self, log: &mut Log) {
         if !self.open.entries.is_empty() {
             if self.retry_at.is_none() {
                 self.open.write(self.group, log);
@@ -88,93 +134,69 @@ impl Bundles {
         }
     }
 
-    pub(super) fn handle_refused(&mut self, now: Instant, from: u64) {
+    pub(crate) fn handle_refused(&mut self, now: Instant, from: u64) {
         self.unapplied.iter_mut().filter(|it| it.index >= from).for_each(|it| it.token = None);
         self.retry_at = Some(now + STORAGE_RETRY);
     }
 
-    pub(super) fn retry(&mut self, now: Instant, log: &mut Log) {
-        if self.retry_at.take_if(|at| *at <= now).is_some() {
+    pub(crate) fn retry(&mut self, now: Instant, log: &mut Log) {
+        if self.retry_at.is_some_and(|at| at <= now) {
+            self.retry_at = None;
             self.unapplied.iter_mut().filter(|it| it.token.is_none()).for_each(|it| it.write(self.group, log));
         }
     }
 
-    /// The first bundle that some range still needs.
-    fn first_needed(&self, ranges: &RangeMap<HostedRange>) -> u64 {
-        let applied = ranges.values().filter_map(|range| Some(range.bundles.as_ref()?.front()?.1));
-        applied.min().unwrap_or(self.unapplied.front().unwrap_or(&self.open).index)
-    }
-}
-
-impl Host {
-    /// Adds the recorded changes of a range to the open bundle.
-    pub(super) fn bundle(&mut self, now: Instant, id: RangeId) {
-        let Some(range) = self.ranges.get_mut(&id).filter(|range| range.bundles.is_some()) else { return };
-        let blocked = self.blobs.first_blocked(id);
-        while self.bundles.unapplied_bytes < UNAPPLIED_BYTES_MAX
-            && let Some(changes) = range.next_proposal(JOINED_BYTES, blocked)
-        {
-            let at = LogId { term: range.hard_state.term, index: range.last_proposed().next() };
-            let gate = range.proposed(at.index);
-            self.blobs.note_proposed(id, gate, at.index);
-            if !self.log.port.is_relaxed() {
-                self.write_time.note_proposed(now, id, gate);
-            }
-            self.bundles.unapplied_bytes += changes.len();
-            self.bundles.open.bytes += changes.len();
-            self.bundles.open.entries.push((id, Entry { id: at, kind: EntryKind::Data(changes) }));
-            if self.bundles.open.bytes >= JOINED_BYTES {
-                self.bundles.close(&mut self.log);
-            }
-        }
-        self.unproposed.extend((range.waiting_bytes() > 0).then_some(id));
-    }
-
-    /// Applies the bundles that are durable, and deletes the old groups whose last claim has ended.
-    pub(super) fn apply_bundles(&mut self, now: Instant, durable: Token) {
-        while let Some((_, claim)) = self.bundles.ending.pop_front_if(|(token, _)| *token <= durable) {
+    /// Deletes the old groups whose last claim has ended durably.
+    pub(crate) fn end_claims(&mut self, durable: Token, log: &mut Log) {
+        while let Some((_, claim)) = self.ending.pop_front_if(|(token, _)| *token <= durable) {
             if let Some(unclaimed) = Arc::into_inner(claim.bundles) {
-                self.log.drop_group(unclaimed.group);
+                log.drop_group(unclaimed.group);
             }
         }
-        let is_durable = |it: &mut Bundle| it.token.is_some_and(|token| token <= durable);
-        while let Some(bundle) = self.bundles.unapplied.pop_front_if(is_durable) {
-            self.bundles.unapplied_bytes -= bundle.bytes;
-            for (id, entry) in bundle.entries {
-                let Some(range) = self.ranges.get_mut(&id) else { continue };
-                let is_first = !range.has_changed_since_checkpoint();
-                if let Some(needed) = range.bundles.as_mut().filter(|needed| is_first || needed.is_empty()) {
-                    needed.push_back((entry.id.index, bundle.index));
-                }
-                self.apply(now, id, &[entry]);
+    }
+
+    /// Takes the entries of the next bundle, if it is durable. The caller must apply them.
+    pub(crate) fn pop_durable(&mut self, durable: Token, ranges: &Ranges) -> Option<Vec<(RangeId, Entry)>> {
+        let bundle = self.unapplied.pop_front_if(|it| it.token.is_some_and(|token| token <= durable))?;
+        self.unapplied_bytes -= bundle.bytes;
+        for (id, entry) in &bundle.entries {
+            let own = &mut self.needs_of(*id).own;
+            if own.is_empty() || !ranges[id].has_changed_since_checkpoint() {
+                own.push_back((entry.id.index, bundle.index));
             }
         }
+        Some(bundle.entries)
     }
 
     /// Makes the log of a range begin after its checkpoint, and drops the bundles that no range needs.
-    pub(super) fn compact_bundles(&mut self, id: RangeId) {
-        let Some(range) = self.ranges.get_mut(&id) else { return };
-        let (Some(needed), Some(checkpoint)) = (&mut range.bundles, read_meta(range.space.meta())) else { return };
-        needed.retain(|(index, _)| *index > checkpoint.last.index);
+    pub(crate) fn compact(&mut self, id: RangeId, range: &HostedRange, log: &mut Log) {
+        // A range has no record before its first checkpoint.
+        let Some(checkpoint) = read_meta(range.space.meta()) else { return };
         // Both steps are in one batch. So the bundles always have what follows the start of each range's log.
-        self.log.compact(id, checkpoint.last, &range.hard_state);
-        let ended = range.claims.extract_if(.., |claim| claim.last <= checkpoint.last.index);
-        self.bundles.ending.extend(ended.map(|claim| (self.log.last_token(), claim)));
-        self.log.drop_before(self.bundles.group, self.bundles.first_needed(&self.ranges));
+        log.compact(id, checkpoint.last, &range.hard_state);
+        let needs = self.needs.get_mut(&id).expect("a range without a group writes bundles");
+        needs.own.retain(|(index, _)| *index > checkpoint.last.index);
+        for claim in needs.claims.extract_if(.., |claim| claim.last <= checkpoint.last.index) {
+            self.ending.push_back((log.last_token(), claim));
+        }
+        self.drop_unneeded(log);
     }
 
-    /// The log needs the space of the bundles in `group`, so their ranges must write checkpoints.
-    pub(super) fn unpin_bundles(&mut self, group: GroupId) {
-        let is_own = group == self.bundles.group;
-        for (id, range) in self.ranges.iter_mut() {
-            let has_claim = range.claims.iter().any(|claim| claim.bundles.group == group);
-            if has_claim || is_own && range.bundles.as_ref().is_some_and(|needed| !needed.is_empty()) {
-                range.is_pinning = true;
-                self.checkpoints.consider(id);
-            }
-        }
+    /// The log needs the space of the bundles in `group`. Returns the ranges that must write checkpoints for that.
+    pub(crate) fn unpin(&self, group: GroupId, log: &mut Log) -> Vec<RangeId> {
+        let is_own = group == self.group;
         if is_own {
-            self.log.drop_before(group, self.bundles.first_needed(&self.ranges));
+            self.drop_unneeded(log);
         }
+        let pins = |needs: &Needs| {
+            is_own && !needs.own.is_empty() || needs.claims.iter().any(|claim| claim.bundles.group == group)
+        };
+        self.needs.iter().filter(|(_, needs)| pins(needs)).map(|(id, _)| id).collect()
+    }
+
+    fn drop_unneeded(&self, log: &mut Log) {
+        let applied = self.needs.values().filter_map(|needs| Some(needs.own.front()?.1));
+        let first_needed = applied.min().unwrap_or(self.unapplied.front().unwrap_or(&self.open).index);
+        log.drop_before(self.group, first_needed);
     }
 }

@@ -3,9 +3,8 @@
 //! An idle shard proposes at once. While its entries are on their way, it gathers the next ones. These then share their
 //! datagrams and syncs on all nodes.
 
-use super::range::{Gate, HostedRange};
+use crate::host::replica::{Gate, Ranges};
 use bifro_core::ids::RangeId;
-use bifro_core::range_map::RangeMap;
 use bifro_core::time::Instant;
 use bifro_core::timing::GATHERED_MAX;
 
@@ -27,7 +26,7 @@ impl Round {
         self.until
     }
 
-    pub(super) fn is_over(&self, now: Instant, ranges: &RangeMap<HostedRange>) -> bool {
+    pub(super) fn is_over(&self, now: Instant, ranges: &Ranges) -> bool {
         self.until <= now || ranges.get(&self.range).is_none_or(|range| range.applied() >= self.gate)
     }
 }

@@ -1,8 +1,7 @@
 //! Measures how long a write takes at the moment, from its proposal until it is applied.
 
-use super::range::{Gate, HostedRange};
+use crate::host::replica::{Gate, Ranges};
 use bifro_core::ids::RangeId;
-use bifro_core::range_map::RangeMap;
 use bifro_core::time::Instant;
 use core::time::Duration;
 
@@ -28,7 +27,7 @@ impl WriteTime {
     }
 
     /// Ends the measurement if its write is applied.
-    pub(super) fn follow(&mut self, now: Instant, ranges: &RangeMap<HostedRange>) {
+    pub(super) fn follow(&mut self, now: Instant, ranges: &Ranges) {
         let is_applied = |id: &RangeId, gate: Gate| ranges.get(id).is_some_and(|range| range.applied() >= gate);
         if let Some((_, _, since)) = self.followed.take_if(|(range, gate, _)| is_applied(range, *gate)) {
             self.add(now, now.since(since));

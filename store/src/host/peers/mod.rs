@@ -1,0 +1,19 @@
+//! What a shard does for the replicas on other nodes, beyond Raft's own messages.
+//!
+//! ```text
+//!  leader:  Offers ── chunks of a snapshot ─┬─► CatchUps ─► Outbox ─► frames ─►  follower:  Installs, or Raft
+//!           Raft ──── old entries ──────────┘
+//! ```
+//! [`Removals`] follows the replicas that leave their group, or that a message has created.
+
+mod catch_up;
+mod incoming;
+mod offers;
+mod outbox;
+mod removal;
+
+pub(super) use catch_up::CatchUps;
+pub(super) use incoming::{Incoming, Installs};
+pub(super) use offers::Offers;
+pub(super) use outbox::Outbox;
+pub(super) use removal::{Absent, Removals, answer_non_member, is_removed_by};
