@@ -2,15 +2,20 @@
 
 use super::BlobDisk;
 use bifro_core::blob::BlobId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug, Default)]
-pub(crate) struct MemoryBlobs(Mutex<BTreeMap<BlobId, Vec<u8>>>);
+pub(crate) struct MemoryBlobs(Mutex<HashMap<BlobId, Vec<u8>>>);
 
 impl MemoryBlobs {
-    pub(crate) fn all(&self) -> MutexGuard<'_, BTreeMap<BlobId, Vec<u8>>> {
+    /// In order, so that a simulation can be repeated.
+    pub(crate) fn ids(&self) -> Vec<BlobId> {
+        self.all().keys().copied().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn all(&self) -> MutexGuard<'_, HashMap<BlobId, Vec<u8>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -35,6 +40,6 @@ impl BlobDisk for MemoryBlobs {
     }
 
     fn list(&self) -> io::Result<Vec<BlobId>> {
-        Ok(self.all().keys().copied().collect())
+        Ok(self.ids())
     }
 }

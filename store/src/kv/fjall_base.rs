@@ -26,7 +26,7 @@ use fjall::compaction::Leveled;
 use fjall::config::{BlockSizePolicy, PartitioningPolicy};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot};
 use lsm_tree::AnyTree;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -261,7 +261,7 @@ impl Place {
 impl Inner {
     /// Reads the catalog and drops keyspaces it does not name.
     fn recover(&self, forgets_lost: bool) -> Result<(), KvError> {
-        let (mut places, mut named) = (BTreeMap::new(), HashSet::new());
+        let (mut places, mut named) = (Vec::new(), HashSet::new());
         for guard in self.catalog.iter() {
             let (key, sealed) = guard.into_inner().map_err(|error| classify(SpaceId(0), b"catalog", error))?;
             let id = <[u8; 8]>::try_from(&*key).map_err(|_| KvError::Corrupt {
@@ -280,7 +280,7 @@ impl Inner {
                 return Err(KvError::Corrupt { space, key: Vec::new(), what: "its keyspace is missing" });
             }
             named.insert(name.clone());
-            places.insert(space, Place::new(generation, self.keyspace(&name)?, state));
+            places.push((space, Place::new(generation, self.keyspace(&name)?, state)));
         }
         let mut highest = 0;
         for name in self.database.list_keyspace_names() {

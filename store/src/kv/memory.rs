@@ -3,6 +3,7 @@
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 use super::error::KvError;
+use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +18,7 @@ struct Space {
 
 #[derive(Debug, Default)]
 struct Spaces {
-    live: BTreeMap<SpaceId, Space>,
+    live: LiteMap<SpaceId, Space>,
     is_full: bool,
 }
 
@@ -33,12 +34,14 @@ impl MemoryBase {
     }
 
     /// While full, commits and installs answer [`KvError::NoSpace`].
-    pub fn set_full(&self, is_full: bool) {
+    #[cfg(test)]
+    pub(super) fn set_full(&self, is_full: bool) {
         self.lock().is_full = is_full;
     }
 
     /// An independent copy of the current contents.
-    pub fn copy(&self) -> Self {
+    #[cfg(test)]
+    pub(super) fn copy(&self) -> Self {
         let spaces = self.lock();
         let copied = Spaces { live: spaces.live.clone(), is_full: spaces.is_full };
         Self { spaces: Arc::new(Mutex::new(copied)) }

@@ -14,7 +14,7 @@
 use super::records::Header;
 use super::shared::Shared;
 use crate::{aside, sealed};
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -94,7 +94,7 @@ pub(super) struct Known {
     pub(super) term: u64,
     /// By queue, the last file that is no longer needed.
     pub(super) purged: [u64; 2],
-    pub(super) synced: BTreeMap<FileId, u64>,
+    pub(super) synced: LiteMap<FileId, u64>,
     /// The manifest is missing, torn or out of date. The rest is then what the files suggest.
     pub(super) is_guessed: bool,
 }

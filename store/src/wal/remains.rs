@@ -12,6 +12,7 @@ use super::manifest::{FileId, Known, Queue};
 use super::records::{Header, intact, next_intact, parts};
 use super::sums::Sums;
 use super::{GroupId, Record, WalEntry};
+use litemap::LiteMap;
 use protobuf::well_known_types::BytesValue;
 use protobuf::{CodedInputStream, Message};
 use std::cell::LazyCell;
@@ -23,7 +24,7 @@ use std::path::Path;
 #[derive(Default)]
 pub(crate) struct Remains {
     /// Entries by index, each with the number of holes in the log before it. A hole may have replaced earlier entries.
-    pub(crate) entries: BTreeMap<GroupId, BTreeMap<u64, (WalEntry, usize)>>,
+    pub(crate) entries: LiteMap<GroupId, BTreeMap<u64, (WalEntry, usize)>>,
     /// The entries of the groups that have bundles, in the same way. Those that were deleted are still right.
     pub(crate) bundles: Vec<(WalEntry, usize)>,
     /// The highest term in the manifest and the readable records.

@@ -10,20 +10,22 @@ use super::port::{Taken, WalEvent};
 use super::shared::{Shared, checked};
 use super::{RecoveredGroup, Wal};
 use crate::fatal::Fatal;
+use litemap::LiteMap;
 use protobuf::well_known_types::BytesValue;
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What a disk holds of the log. Clones share it, as processes started one after the other share a disk.
 #[derive(Clone, Debug, Default)]
-pub struct MemoryLog(Arc<Mutex<BTreeMap<GroupId, Group>>>);
+pub struct MemoryLog(Arc<Mutex<LiteMap<GroupId, Group>>>);
 
 #[derive(Debug, Default)]
 struct Group {
-    entries: BTreeMap<u64, BytesValue>,
-    records: BTreeMap<Record, Vec<u8>>,
+    /// In order, without holes.
+    entries: VecDeque<BytesValue>,
+    records: LiteMap<Record, Vec<u8>>,
 }
 
 /// The simulator's replacement for the threads.
@@ -47,7 +49,7 @@ impl MemoryLog {
                 }
                 Operation::Compact { group, first_kept } => {
                     let entries = &mut groups.entry(*group).or_default().entries;
-                    *entries = entries.split_off(first_kept);
+                    entries.drain(..entries.partition_point(|entry| index_of(entry) < *first_kept));
                 }
                 Operation::Delete { group } => drop(groups.remove(group)),
             }
@@ -57,7 +59,7 @@ impl MemoryLog {
     fn read(&self, group: GroupId, range: &Range<u64>, bytes_max: usize) -> Result<Vec<WalEntry>, WalError> {
         let groups = locked(&self.0);
         let Some(entries) = groups.get(&group).map(|group| &group.entries) else { return Err(WalError::NotFound) };
-        let Some(&first) = entries.keys().next() else { return Err(WalError::NotFound) };
+        let Some(first) = entries.front().map(index_of) else { return Err(WalError::NotFound) };
         if range.start < first {
             return Err(WalError::Compacted { first });
         }
@@ -67,29 +69,32 @@ impl MemoryLog {
             bytes += entry.value.len();
             before == 0 || bytes <= bytes_max
         };
-        let found: Vec<_> = entries.range(range.clone()).map(|(_, entry)| entry).take_while(fits).cloned().collect();
+        let wanted = entries.iter().take((range.end - first) as usize).skip((range.start - first) as usize);
+        let found: Vec<_> = wanted.take_while(fits).cloned().collect();
         if found.is_empty() { Err(WalError::NotFound) } else { checked(found, range.start).map_err(WalError::Corrupt) }
     }
 
     pub(super) fn recovered(&self) -> Vec<RecoveredGroup> {
         let recovered = |(&group, held): (&GroupId, &Group)| {
-            let ends = held.entries.keys().next().zip(held.entries.keys().next_back());
-            let entries = ends.map_or(0..0, |(&first, &last)| first..last + 1);
             let records = held.records.iter().map(|(&record, value)| (record, value.clone())).collect();
-            RecoveredGroup { group, entries, records }
+            RecoveredGroup { group, entries: held.indexes(), records }
         };
         locked(&self.0).iter().map(recovered).collect()
     }
 }
 
 impl Group {
+    fn indexes(&self) -> Range<u64> {
+        let first = self.entries.front().map_or(0, index_of);
+        first..first + self.entries.len() as u64
+    }
+
     fn append(&mut self, entries: &[BytesValue]) {
-        let from = index_of(&entries[0]);
-        let ends = self.entries.keys().next().zip(self.entries.keys().next_back());
-        let fits = ends.is_none_or(|(&first, &last)| (first..=last + 1).contains(&from));
-        assert!(fits, "no append is ever refused here, so none leaves a hole: {from} after {ends:?}");
-        self.entries.split_off(&from);
-        self.entries.extend(entries.iter().map(|entry| (index_of(entry), entry.clone())));
+        let (from, held) = (index_of(&entries[0]), self.indexes());
+        let fits = held.is_empty() || (held.start..=held.end).contains(&from);
+        assert!(fits, "no append is ever refused here, so none leaves a hole: {from} after {held:?}");
+        self.entries.truncate((from - held.start) as usize);
+        self.entries.extend(entries.iter().cloned());
     }
 }
 

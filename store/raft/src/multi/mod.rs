@@ -12,12 +12,13 @@ use crate::error::Violation;
 use crate::group::Group;
 use crate::message::Message;
 use crate::types::{Index, WriteId};
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::range_map::RangeMap;
 use bifro_core::time::Instant;
 use core::time::Duration;
+use litemap::LiteMap;
 
 /// Messages of many groups for one peer, in order.
 pub type Batch = Vec<(RangeId, Message)>;
@@ -210,7 +211,7 @@ impl Multi {
 
     /// The same, as one batch for each peer.
     pub fn take_batches(&mut self) -> impl Iterator<Item = (NodeId, Batch)> + use<> {
-        let (mut messages, mut batches) = (Vec::new(), BTreeMap::<NodeId, Batch>::new());
+        let (mut messages, mut batches) = (Vec::new(), LiteMap::<NodeId, Batch>::new());
         self.take_messages(&mut messages);
         messages.into_iter().for_each(|(to, range, message)| batches.entry(to).or_default().push((range, message)));
         batches.into_iter()

@@ -9,7 +9,8 @@ use crate::host::write::{Claim, entries_of};
 use crate::wal::{GroupId, Record, RecoveredGroup, Remains, Wal, WalBatch, WalEntry, WalError};
 use bifro_core::ids::RangeId;
 use bifro_raft::{Entry, HardState, LogId};
-use std::collections::{BTreeMap, HashMap};
+use litemap::LiteMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Bytes of bundles that are read at a time.
@@ -29,13 +30,13 @@ impl Inherited {
     pub(super) fn find(wal: &Wal, groups: &mut Vec<RecoveredGroup>) -> Result<Self, HostError> {
         let bundled = Vec::from_iter(groups.extract_if(.., |found| found.group.has_bundles()).map(Arc::new));
         let next_group = bundled.last().map_or(GroupId::FIRST_OF_BUNDLES, |found| found.group.next());
-        let mut records = BTreeMap::new();
+        let mut records = LiteMap::new_vec();
         for found in groups.iter().filter(|found| RangeId(found.group.0).is_local()) {
             records.insert(RangeId(found.group.0), records_of(RangeId(found.group.0), found)?);
         }
         let (mut claims, mut deletion) = (Vec::new(), WalBatch::default());
         for bundles in bundled {
-            let mut lasts = BTreeMap::new();
+            let mut lasts = LiteMap::new_vec();
             for_each_entry(wal, &bundles, |range, entry| {
                 let (hard_state, start) = records.get(&range).copied().unwrap_or_default();
                 // A repair begins a new term. It has copied or discarded the entries of earlier terms.

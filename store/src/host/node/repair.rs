@@ -23,6 +23,7 @@ use bifro_core::changes::{Changes, HORIZON_KEY};
 use bifro_core::ids::{RangeId, RangeKind};
 use bifro_raft::{Entry, EntryKind, HardState, LogId, SnapshotMeta, Term};
 use bytes::Bytes;
+use litemap::LiteMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -118,11 +119,11 @@ impl NodeDir {
         report: &mut Vec<String>,
     ) -> Result<Vec<WalBatch>, HostError> {
         let read = |(space, state): (SpaceId, SpaceState)| Some((RangeId(space.0), read_meta(&state.meta)?));
-        let checkpoints: BTreeMap<_, _> = base.spaces()?.into_iter().filter_map(read).collect();
+        let checkpoints: LiteMap<_, _> = base.spaces()?.into_iter().filter_map(read).collect();
         let seen = checkpoints.values().map(|meta| meta.last.term.0).fold(remains.term, u64::max);
         let fenced =
             HardState::after_loss(Term(seen + if remains.is_term_guessed { UNWITNESSED_TERMS_MAX } else { 0 }));
-        let (mut batches, mut outcomes) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let (mut batches, mut outcomes) = (Vec::new(), LiteMap::<_, Vec<_>>::new());
         for &range in BTreeSet::from_iter(harmed) {
             let (group, checkpoint) = (GroupId(range.0), checkpoints.get(&range).cloned().unwrap_or_default());
             let found = remains.entries.remove(&group).filter(|_| !repair.discarded.contains(&range));
@@ -170,7 +171,7 @@ impl Repair {
 
 /// The ranges whose log and checkpoint do not meet, because one of the two has lost something.
 pub(super) fn detached(groups: &[RecoveredGroup], base: &FjallBase) -> Result<Vec<RangeId>, HostError> {
-    let mut checkpoints: BTreeMap<_, _> =
+    let mut checkpoints: LiteMap<_, _> =
         base.spaces()?.into_iter().map(|(space, state)| (space.0, state.applied)).collect();
     let mut ranges = Vec::new();
     let logs = groups.iter().filter(|found| !found.group.has_bundles());

@@ -28,7 +28,7 @@ pub struct Disk {
 impl Disk {
     /// The blobs that are stored.
     pub fn blobs(&self) -> Vec<BlobId> {
-        self.blobs.all().keys().copied().collect()
+        self.blobs.ids()
     }
 }
 

@@ -20,7 +20,7 @@ use crate::wal::Token;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
 use bifro_raft::{LogId, SnapshotMeta};
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::time::Duration;
 
 /// A snapshot transfer in progress.
@@ -67,7 +67,7 @@ impl Incoming {
 
 /// The snapshots that a shard receives. It keeps [`HostedRange::replacement`] up to date.
 pub(crate) struct Installs {
-    incoming: BTreeMap<RangeId, Incoming>,
+    incoming: LiteMap<RangeId, Incoming>,
     /// Ids are never reused, so a late answer cannot reach a newer transfer.
     last_request: u64,
     chunk_timeout: Duration,
@@ -77,7 +77,7 @@ pub(crate) struct Installs {
 impl Installs {
     pub(crate) const fn new(config: &Replication) -> Self {
         let (chunk_timeout, idle_timeout) = (config.chunk_timeout, config.transfer_idle_timeout);
-        Self { incoming: BTreeMap::new(), last_request: 0, chunk_timeout, idle_timeout }
+        Self { incoming: LiteMap::new(), last_request: 0, chunk_timeout, idle_timeout }
     }
 
     #[cfg(test)]

@@ -14,7 +14,8 @@ use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
 use bifro_core::timing::OFFER_IDLE_TIMEOUT;
 use bifro_raft::{Group, Index, LogId, Multi, SnapshotMeta};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use litemap::LiteMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,12 +29,12 @@ const QUEUED_RETRY: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct RangeOffers {
     /// The peers that wait for a snapshot.
-    wanted: BTreeSet<NodeId>,
+    wanted: LiteMap<NodeId, ()>,
     /// The peer for which a checkpoint is in progress.
     making_for: Option<NodeId>,
     /// Needs no timer before this, because it waits for the snapshots of other ranges.
     queued_until: Instant,
-    made: BTreeMap<NodeId, Offer>,
+    made: LiteMap<NodeId, Offer>,
 }
 
 struct Offer {
@@ -78,8 +79,8 @@ pub(crate) struct ReadChunk {
 }
 
 impl Offer {
-    /// Updates the peer's progress. Returns false once its lag is at most `lag_max`, or it has stopped catching up.
-    fn is_needed(&mut self, now: Instant, (matched, last): (Index, Index), lag_max: u64) -> bool {
+    /// The peer has the entries up to `matched` of a log that ends at `last`.
+    fn note_progress(&mut self, now: Instant, matched: Index, last: Index) {
         if matched >= self.last.index {
             (self.snapshot, self.chunk, self.sent_bytes) = (None, None, 0);
             let lag = last.0.saturating_sub(matched.0);
@@ -87,7 +88,6 @@ impl Offer {
                 (self.least_lag, self.used_at) = (lag, now);
             }
         }
-        self.least_lag > lag_max && now.since(self.used_at) < OFFER_IDLE_TIMEOUT
     }
 }
 
@@ -105,7 +105,7 @@ impl RangeOffers {
 
 /// The snapshots that a shard sends.
 pub(crate) struct Offers {
-    ranges: BTreeMap<RangeId, RangeOffers>,
+    ranges: LiteMap<RangeId, RangeOffers>,
     reading: HashMap<u64, Reading>,
     last_request: u64,
     /// A peer that lags by at most this many entries has caught up.
@@ -117,7 +117,7 @@ pub(crate) struct Offers {
 impl Offers {
     pub(crate) fn new(config: &Replication, metrics: Arc<KvMetrics>) -> Self {
         let (lag_max, idle_timeout) = (config.kept_entries / 8, config.transfer_idle_timeout);
-        Self { ranges: BTreeMap::new(), reading: HashMap::new(), last_request: 0, lag_max, idle_timeout, metrics }
+        Self { ranges: LiteMap::new(), reading: HashMap::new(), last_request: 0, lag_max, idle_timeout, metrics }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -128,7 +128,7 @@ impl Offers {
     pub(crate) fn want(&mut self, id: RangeId, to: NodeId) {
         let offers = self.ranges.entry(id).or_default();
         offers.made.remove(&to);
-        offers.wanted.insert(to);
+        offers.wanted.insert(to, ());
     }
 
     /// Drops the snapshots of a range whose leadership has ended. [`Self::drive`] then updates the metric.
@@ -162,9 +162,9 @@ impl Offers {
             if offers.wanted.is_empty() || offers.making_for.is_some() || now < checkpoints.retry_at(id) {
                 continue;
             }
-            let group = replicas.multi.group(id).expect("the offers of removed replicas were just dropped");
+            let group = replicas.multi.group(id).expect("a removal cancels the offers");
             let has_room = |node| receivers.iter().filter(|&&other| other == node).count() < SNAPSHOTS_MAX;
-            let Some(to) = offers.wanted.iter().copied().find(|&node| has_room(node) || group.awaits(node)) else {
+            let Some(to) = offers.wanted.keys().copied().find(|&node| has_room(node) || group.awaits(node)) else {
                 offers.queued_until = now + QUEUED_RETRY;
                 continue;
             };
@@ -177,16 +177,20 @@ impl Offers {
         }
     }
 
+    /// An offer ends once its peer has caught up, or has stopped doing so.
     fn drop_unneeded(&mut self, now: Instant, multi: &Multi) {
-        self.ranges.retain(|id, offers| {
-            let Some(group) = multi.group(*id) else { return false };
-            offers.made.retain(|node, offer| {
-                let last = group.last().index;
-                group.matched(*node).is_some_and(|matched| offer.is_needed(now, (matched, last), self.lag_max))
-            });
-            offers.wanted.retain(|node| group.is_behind(*node));
-            !offers.is_idle()
-        });
+        for (id, offers) in &mut self.ranges {
+            let Some(group) = multi.group(*id) else { continue };
+            for (node, mut offer) in std::mem::take(&mut offers.made) {
+                let Some(matched) = group.matched(node) else { continue };
+                offer.note_progress(now, matched, group.last().index);
+                if offer.least_lag > self.lag_max && now.since(offer.used_at) < OFFER_IDLE_TIMEOUT {
+                    offers.made.insert(node, offer);
+                }
+            }
+            offers.wanted.retain(|node, ()| group.is_behind(*node));
+        }
+        self.ranges.retain(|_, offers| !offers.is_idle());
         let made = self.ranges.values().flat_map(|offers| offers.made.values());
         self.metrics.moving_sent_bytes.set(made.map(|offer| offer.sent_bytes).sum());
     }
@@ -195,7 +199,7 @@ impl Offers {
     pub(crate) fn handle_made(&mut self, now: Instant, group: &mut Group, meta: SnapshotMeta, snapshot: KvSnapshot) {
         // No peer is waiting if the leadership has ended meanwhile.
         let Some(offers) = self.ranges.get_mut(&group.identity().range) else { return };
-        let Some(to) = offers.making_for.take().filter(|to| offers.wanted.contains(to)) else { return };
+        let Some(to) = offers.making_for.take().filter(|to| offers.wanted.contains_key(to)) else { return };
         offers.wanted.remove(&to);
         let (last, snapshot) = (meta.last, Some(snapshot));
         offers.made.insert(to, Offer { last, snapshot, used_at: now, least_lag: u64::MAX, sent_bytes: 0, chunk: None });
@@ -207,7 +211,7 @@ impl Offers {
         let Some(offers) = self.ranges.get_mut(&id).filter(|offers| offers.making_for.is_some()) else { return };
         offers.making_for = None;
         let group = multi.input(id).expect("a removal cancels the offers");
-        for to in std::mem::take(&mut offers.wanted) {
+        for (to, ()) in std::mem::take(&mut offers.wanted) {
             group.handle_snapshot_unavailable(now, to);
         }
     }

@@ -9,7 +9,8 @@ use crate::host::replica::{Ranges, Standby, StandbyKeys};
 use crate::kv::{KvError, KvMetrics, Page, Priority, Scan};
 use bifro_core::ids::RangeId;
 use bifro_core::span::Span;
-use std::collections::{BTreeMap, VecDeque};
+use litemap::LiteMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The maximum number of pairs and bytes in a page.
@@ -80,14 +81,14 @@ impl Load {
 
 /// The loads of a shard. Their pages go to the owner as changes.
 pub(crate) struct Loads {
-    loads: BTreeMap<RangeId, Load>,
+    loads: LiteMap<RangeId, Load>,
     scanner: Scanner,
     metrics: Arc<KvMetrics>,
 }
 
 impl Loads {
     pub(crate) const fn new(metrics: Arc<KvMetrics>) -> Self {
-        Self { loads: BTreeMap::new(), scanner: Scanner::new(Reader::Loads), metrics }
+        Self { loads: LiteMap::new(), scanner: Scanner::new(Reader::Loads), metrics }
     }
 
     pub(crate) fn begin(&mut self, id: RangeId, spans: Vec<Span>) {
@@ -109,7 +110,7 @@ impl Loads {
 
     /// The owner has taken all pages.
     pub(crate) fn note_taken(&mut self) {
-        self.loads.values_mut().for_each(|load| load.is_untaken = false);
+        self.loads.iter_mut().for_each(|(_, load)| load.is_untaken = false);
     }
 
     /// Fetches the pages that are due.

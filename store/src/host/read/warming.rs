@@ -5,7 +5,6 @@ use crate::host::replica::{HostedRange, Ranges, Replacement, Standby, StandbyKey
 use crate::kv::{KvError, KvMetrics, Page, Priority};
 use bifro_core::ids::RangeId;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Pairs and bytes that one step reads into a standby. Fewer than in a load, because nobody waits for them.
@@ -15,14 +14,14 @@ const STANDBY_PAGE: (usize, usize) = if cfg!(test) { (3, 1 << 20) } else { (1_02
 pub(crate) struct Standbys {
     keys: LiteMap<RangeId, StandbyKeys>,
     /// The replicas whose standby has pages to read, each with its pending read of the base.
-    warming: BTreeMap<RangeId, Option<u64>>,
+    warming: LiteMap<RangeId, Option<u64>>,
     scanner: Scanner,
     metrics: Arc<KvMetrics>,
 }
 
 impl Standbys {
     pub(crate) const fn new(metrics: Arc<KvMetrics>) -> Self {
-        Self { keys: LiteMap::new(), warming: BTreeMap::new(), scanner: Scanner::new(Reader::Standbys), metrics }
+        Self { keys: LiteMap::new(), warming: LiteMap::new(), scanner: Scanner::new(Reader::Standbys), metrics }
     }
 
     /// From the next [`Self::restart`] on, the replicas of the range keep these keys.

@@ -15,7 +15,8 @@ use bifro_core::changes::{Changes, referenced_blob};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::span::Pair;
 use bifro_raft::{Body, Entry, EntryKind, Index, Message};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use litemap::LiteMap;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Bytes of entries that wait for blobs on one shard. At the limit, those behind a waiting entry are dropped, and Raft
@@ -60,6 +61,10 @@ struct RangeBlobs {
 }
 
 impl RangeBlobs {
+    fn is_empty(&self) -> bool {
+        self.unproposed.is_empty() && self.appends.is_empty() && self.chunks.is_empty() && self.pins.is_empty()
+    }
+
     fn needed(&mut self) -> impl Iterator<Item = &mut Needed> {
         let appends = self.appends.iter_mut().map(|delayed| &mut delayed.needed);
         self.unproposed.iter_mut().map(|(_, needed)| needed).chain(appends).chain(&mut self.chunks)
@@ -69,7 +74,7 @@ impl RangeBlobs {
 /// The blobs that the replicas of a shard wait for, or have pinned.
 pub(crate) struct ReplicaBlobs {
     pub(crate) port: BlobPort,
-    ranges: BTreeMap<RangeId, RangeBlobs>,
+    ranges: LiteMap<RangeId, RangeBlobs>,
     requests: Vec<BlobRequest>,
     last_token: u64,
     delayed_bytes: usize,
@@ -94,7 +99,7 @@ fn size_of_append(message: &Message) -> usize {
 
 impl ReplicaBlobs {
     pub(crate) const fn new(port: BlobPort) -> Self {
-        Self { port, ranges: BTreeMap::new(), requests: Vec::new(), last_token: 0, delayed_bytes: 0 }
+        Self { port, ranges: LiteMap::new(), requests: Vec::new(), last_token: 0, delayed_bytes: 0 }
     }
 
     fn request(&mut self, range: RangeId, leader: Option<NodeId>, blobs: impl Iterator<Item = Arc<Blob>>) -> Needed {
@@ -204,16 +209,16 @@ impl ReplicaBlobs {
 
     /// Drops the pins for which `is_applied` holds.
     pub(crate) fn unpin(&mut self, is_applied: impl Fn(RangeId, Index) -> bool) {
-        self.ranges.retain(|range, blobs| {
+        for (range, blobs) in &mut self.ranges {
             blobs.pins.retain(|(index, _)| !is_applied(*range, *index));
-            !blobs.pins.is_empty() || blobs.needed().next().is_some()
-        });
+        }
+        self.ranges.retain(|_, blobs| !blobs.is_empty());
     }
 
     /// All blobs that are pinned, or are about to be.
     pub(crate) fn pinned(&mut self) -> BTreeSet<BlobId> {
         let mut all = BTreeSet::new();
-        for blobs in self.ranges.values_mut() {
+        for (_, blobs) in &mut self.ranges {
             all.extend(blobs.pins.iter().map(|(_, id)| id));
             all.extend(blobs.needed().flat_map(|needed| &needed.ids));
         }

@@ -6,7 +6,8 @@ use bifro_core::ids::RangeId;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{LOG_STALLED_AFTER, STORAGE_RETRY};
 use bifro_raft::{FetchError, FetchId, HardState, Index, LogId, LogWrite, Multi, WriteId};
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use litemap::LiteMap;
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -58,7 +59,7 @@ pub(crate) struct Log {
     fetches: HashMap<u64, (RangeId, FetchId)>,
     /// Ids are never reused, so a late answer cannot reach a newer replica.
     last_request: u64,
-    refused: BTreeMap<RangeId, RefusedAppend>,
+    refused: LiteMap<RangeId, RefusedAppend>,
     /// The times of the last warning about refusals and of the last refusal.
     refusal: Option<(Instant, Instant)>,
 }
@@ -76,7 +77,7 @@ impl Log {
             stall_warned_at: None,
             fetches: HashMap::new(),
             last_request: 0,
-            refused: BTreeMap::new(),
+            refused: LiteMap::new(),
             refusal: None,
         }
     }
@@ -234,12 +235,13 @@ impl Log {
             self.refusal = None;
             tracing::info!("the log takes entries again");
         }
-        for (id, refused) in self.refused.extract_if(.., |_, refused| refused.retry_at <= now) {
+        for (&id, refused) in self.refused.iter().filter(|(_, refused)| refused.retry_at <= now) {
             multi.handle_refused(now, id, refused.from);
             if let Some(write) = refused.durable {
                 multi.handle_durable(now, id, write);
             }
         }
+        self.refused.retain(|_, refused| refused.retry_at > now);
     }
 
     /// Warns of a refusal, but not too often.
