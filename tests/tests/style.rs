@@ -79,6 +79,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     ("cmd/events/src/", "beat clock logging selection message reports"),
     ("cmd/src/", "cli signals api admin node"),
+    ("store/src/host/", "cells change config entry error frame replica write read peers node shard unused tests mod"),
 ];
 
 /// Crates below the sans-IO line.
@@ -324,18 +325,16 @@ fn every_crate_of_the_workspace_has_its_place() {
 fn the_modules_of_a_node_use_only_those_below_them() {
     let mut found = Vec::new();
     for source in rust_files() {
-        let Some((path, modules)) = MODULES.iter().find_map(|(at, all)| Some((source.path.strip_prefix(at)?, all)))
-        else {
-            continue;
-        };
-        let module = path.split(['/', '.']).next().unwrap_or_default();
+        let Some((at, modules)) = MODULES.iter().find(|(at, _)| source.path.starts_with(at)) else { continue };
+        let parent = at.rsplit("src/").next().unwrap_or_default().replace('/', "::");
+        let module = source.path[at.len()..].split(['/', '.']).next().unwrap_or_default();
         let mut from_it = modules.split(' ').skip_while(|known| *known != module);
         if from_it.next().is_none() {
             assert_eq!(module, "lib", "add the module to MODULES");
             continue;
         }
         // A group would hide its modules from this search.
-        let above: Vec<_> = from_it.chain(["{"]).map(|name| format!("crate::{name}")).collect();
+        let above: Vec<_> = from_it.chain(["{"]).map(|name| format!("crate::{parent}{name}")).collect();
         found.extend(lines_where(&source, 0..test_lines_begin(&source), |line| {
             above.iter().any(|path| line.contains(path))
         }));
