@@ -30,6 +30,52 @@ impl QoS {
     }
 }
 
+/// What the broker notes about a message. Shards, frames and records carry the bits without knowing what they mean.
+///
+/// A new flag takes one of the four *lasting* bits, which records keep. Release 0.5 cannot read them, so set such a
+/// flag only when the lowest [level](crate::version::Levels) is `V0_6_FINISHED`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Flags(u8);
+
+impl Flags {
+    /// No flag.
+    pub const NONE: Self = Self(0);
+    /// It is a will, which later messages of any QoS must not overtake. Records do not keep this.
+    pub const WILL: Self = Self(1 << 2);
+    /// It was acknowledged before it fell due, so no receiver refuses it for lack of room. Records do not keep this.
+    pub const DELAYED: Self = Self(1 << 3);
+
+    const PROMISED: Self = Self::WILL.with(Self::DELAYED);
+    const LASTING: u8 = 0xf0;
+
+    /// Whether one of these flags is set.
+    pub const fn has(self, flags: Self) -> bool {
+        self.0 & flags.0 != 0
+    }
+
+    /// Sets these flags, too.
+    #[must_use]
+    pub const fn with(self, flags: Self) -> Self {
+        Self(self.0 | flags.0)
+    }
+
+    /// Clears these flags.
+    #[must_use]
+    pub const fn without(self, flags: Self) -> Self {
+        Self(self.0 & !flags.0)
+    }
+
+    /// The lasting flags, in the upper half of a byte.
+    pub const fn lasting_bits(self) -> u8 {
+        self.0 & Self::LASTING
+    }
+
+    /// Splits a byte into the lasting flags and its lower half.
+    pub const fn split_lasting(byte: u8) -> (Self, u8) {
+        (Self(byte & Self::LASTING), byte & !Self::LASTING)
+    }
+}
+
 /// A borrowed message: what a decoded PUBLISH and a stored [`Message`] have in common.
 #[derive(Clone, Copy, Debug)]
 pub struct MessageView<'a> {
@@ -48,10 +94,8 @@ pub struct MessageView<'a> {
     pub qos: QoS,
     /// Retain flag as published.
     pub retain: bool,
-    /// It is a will, which later messages of any QoS must not overtake. Records do not keep this.
-    pub is_will: bool,
-    /// It was acknowledged before it fell due, so no receiver refuses it for lack of room. Records do not keep this.
-    pub was_delayed: bool,
+    /// What the broker has noted about it.
+    pub flags: Flags,
     /// When the message expires, if it does [MQTT5-3.3.2-5].
     pub expiry_at: Option<Instant>,
     /// Who published it.
@@ -69,8 +113,7 @@ impl<'a> MessageView<'a> {
             sender: &[],
             qos,
             retain: false,
-            is_will: false,
-            was_delayed: false,
+            flags: Flags::NONE,
             expiry_at: None,
             publisher,
         }
@@ -78,7 +121,7 @@ impl<'a> MessageView<'a> {
 
     /// Whether the broker has accepted it earlier and nobody could send it again, so that no receiver may refuse it.
     pub const fn is_promised(&self) -> bool {
-        self.is_will || self.was_delayed
+        self.flags.has(Flags::PROMISED)
     }
 
     /// The size of the payload, also if it is not loaded.
@@ -118,10 +161,7 @@ impl<'a> MessageView<'a> {
             topic_len: u16::try_from(self.topic.len()).expect("a topic name has a two-byte length"),
             properties_len: u32::try_from(self.properties.len()).expect("properties fit a packet"),
             qos: self.qos,
-            flags: u8::from(self.retain) * RETAIN
-                + u8::from(has_sender) * SENDER
-                + u8::from(self.is_will) * WILL
-                + u8::from(self.was_delayed) * DELAYED,
+            bits: u8::from(self.retain) * RETAIN + u8::from(has_sender) * SENDER + self.flags.0,
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         })
@@ -135,7 +175,8 @@ pub struct Message {
     properties_len: u32,
     topic_len: u16,
     qos: QoS,
-    flags: u8,
+    /// [`RETAIN`], [`SENDER`] and the [`Flags`].
+    bits: u8,
     expiry_at: Option<Instant>,
     publisher: PublisherKey,
 }
@@ -169,8 +210,6 @@ impl core::ops::Deref for Body {
 const RETAIN: u8 = 1;
 /// The body ends with the sender and its length. Messages without one pay nothing for it.
 const SENDER: u8 = 2;
-const WILL: u8 = 4;
-const DELAYED: u8 = 8;
 
 impl Message {
     /// The size of the loaded message, for budgets and quotas. The sender does not count, because a session's
@@ -217,22 +256,22 @@ impl Message {
 
     /// The retain flag as published.
     pub const fn retain(&self) -> bool {
-        self.flags & RETAIN != 0
+        self.bits & RETAIN != 0
     }
 
-    /// See [`MessageView::is_will`].
+    /// What the broker has noted about it.
+    pub const fn flags(&self) -> Flags {
+        Flags(self.bits & !(RETAIN | SENDER))
+    }
+
+    /// See [`Flags::WILL`].
     pub const fn is_will(&self) -> bool {
-        self.flags & WILL != 0
+        self.flags().has(Flags::WILL)
     }
 
     /// See [`MessageView::is_promised`].
     pub const fn is_promised(&self) -> bool {
-        self.flags & (WILL | DELAYED) != 0
-    }
-
-    /// See [`MessageView::was_delayed`].
-    pub const fn was_delayed(&self) -> bool {
-        self.flags & DELAYED != 0
+        self.flags().has(Flags::PROMISED)
     }
 
     /// Who published it.
@@ -275,7 +314,7 @@ impl Message {
     /// Splits the end of the body into payload and sender.
     #[inline]
     fn split_sender<'a>(&self, end: &'a [u8]) -> (&'a [u8], &'a [u8]) {
-        if self.flags & SENDER == 0 {
+        if self.bits & SENDER == 0 {
             return (end, &[]);
         }
         let (both, length) = end.split_last_chunk().expect("the flag says so");
@@ -296,8 +335,7 @@ impl Message {
             sender,
             qos: self.qos,
             retain: self.retain(),
-            is_will: self.is_will(),
-            was_delayed: self.was_delayed(),
+            flags: self.flags(),
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         }

@@ -14,7 +14,7 @@ use bifro_core::blob::BlobId;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{PublisherKey, RangeIdx, Slot};
 use bifro_core::inquiry::Inquiry;
-use bifro_core::message::{MessageView, QoS};
+use bifro_core::message::{Flags, MessageView, QoS};
 use bifro_core::ports::{Origin, PortError};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
@@ -48,6 +48,8 @@ const DELIVER_TO_RANGES_ONCE: u8 = 23;
 /// Maximum bytes of a service message per frame. Longer ones are split, because link messages are bounded.
 const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
 
+/// The bits of the QoS among the flags. If both are set, a second byte follows, with the QoS and the lasting flags.
+const QOS: u8 = 3;
 /// Message flag: the sender does not have the receiver's routes.
 const UNSYNCED: u8 = 1 << 3;
 const RETAIN: u8 = 1 << 2;
@@ -209,7 +211,7 @@ pub(super) fn put_whole_service(tenant: &str, bytes: &[u8], batch: &mut Blocks) 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Sent {
     publisher: u64,
-    flags: u8,
+    flags: [u8; 2],
     tenant: String,
     topic: String,
     properties: Vec<u8>,
@@ -304,17 +306,18 @@ const fn has_reusable_head(forward: &Forward<'_>) -> bool {
         && forward.blob.is_none()
 }
 
-/// QoS and flags of a message, as one byte.
-fn flags(forward: &Forward<'_>) -> u8 {
+/// QoS and flags of a message, and its lasting flags.
+fn flags(forward: &Forward<'_>) -> [u8; 2] {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    let MessageView { qos, retain, sender, blob, is_will, was_delayed, .. } = forward.message;
-    qos as u8
+    let MessageView { qos, retain, sender, blob, flags, .. } = forward.message;
+    let first = qos as u8
         | flag(retain, RETAIN)
         | flag(forward.unsynced, UNSYNCED)
         | flag(!sender.is_empty(), SENDER)
         | flag(blob.is_some(), BLOB)
-        | flag(is_will, WILL)
-        | flag(was_delayed, DELAYED)
+        | flag(flags.has(Flags::WILL), WILL)
+        | flag(flags.has(Flags::DELAYED), DELAYED);
+    [first, flags.lasting_bits()]
 }
 
 fn put_message(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
@@ -329,7 +332,10 @@ fn put_message(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
     if let Some(origin) = &forward.origin {
         put_origin(origin, block);
     }
-    block.put_u8(flags(forward));
+    match flags(forward) {
+        [first, 0] => block.put_u8(first),
+        [first, lasting] => block.put_slice(&[first | QOS, lasting | first & QOS]),
+    }
     let left = message.expiry_at.map(|at| u64::try_from(at.since(now).as_micros()).unwrap_or(NEVER));
     block.put_u64_le(left.unwrap_or(NEVER));
     block.put_u64_le(message.publisher.0);

@@ -2,7 +2,7 @@
 
 use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::ids::{InboxSeq, PublisherKey, RangeIdx, Slot, TenantIdx};
-use bifro_core::message::{Message, MessageView, QoS};
+use bifro_core::message::{Flags, Message, MessageView, QoS};
 use bifro_core::plugin::{Action, AuthOutcome, Authorizer, Grant, Refusal, Verdict};
 use bifro_core::ports::{Attached, GroupName, InFlight, InboxMessage, PortError, RetainedMessage};
 use bifro_core::rng::Prng;
@@ -423,8 +423,7 @@ impl Model {
             sender: &[],
             qos: self.qos(),
             retain: false,
-            is_will: false,
-            was_delayed: false,
+            flags: Flags::NONE,
             expiry_at: self.chance(5).then(|| self.now + Duration::from_secs(2)),
             publisher: PublisherKey(self.random.below(2) + 4),
         };

@@ -8,7 +8,7 @@ use bifro_core::blob::BlobBytes;
 use bifro_core::delayed::{DelayedMessage, DueMessage};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::TenantIdx;
-use bifro_core::message::{MessageView, QoS};
+use bifro_core::message::{Flags, MessageView, QoS};
 use bifro_core::plugin::Remnant;
 use bifro_core::ports::InternalState;
 
@@ -44,7 +44,8 @@ pub(crate) fn blob_loaded(hub: &mut Hub, tenant: TenantIdx, due: &DueMessage, by
 
 fn publish(hub: &mut Hub, tenant: TenantIdx, due: &DueMessage, payload: &[u8]) {
     let DueMessage { delayed: DelayedMessage { client, received_at, message, .. }, expiry_at, stored } = due;
-    let view = &MessageView { payload, blob: None, expiry_at: *expiry_at, was_delayed: true, ..message.view() };
+    let flags = message.flags().with(Flags::DELAYED);
+    let view = &MessageView { payload, blob: None, expiry_at: *expiry_at, flags, ..message.view() };
     hub.clients.metrics.delayed_published.add(1);
     hub.clients.work += 1;
     hub.clients.observe_message(tenant, Some(client), view);

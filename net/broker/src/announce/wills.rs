@@ -7,7 +7,7 @@ use crate::publish::{Event, Principal};
 use bifro_core::client::Client;
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{Slot, TenantIdx};
-use bifro_core::message::{Message, MessageView};
+use bifro_core::message::{Flags, Message, MessageView};
 use bifro_core::plugin::Remnant;
 use bifro_core::ports::{Attached, StoredPublish};
 
@@ -36,7 +36,7 @@ pub(crate) fn publish_inherited(hub: &mut Hub, slot: Slot, attached: &Attached) 
 }
 
 pub(crate) fn publish(hub: &mut Hub, tenant: TenantIdx, client: &Client, will: &Message, principal: Principal) {
-    let view = &MessageView { is_will: true, ..will.view() };
+    let view = &MessageView { flags: will.flags().with(Flags::WILL), ..will.view() };
     hub.clients.metrics.wills_published.add(1);
     hub.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
     hub.clients.observe_message(tenant, Some(client), view);

@@ -170,6 +170,9 @@ fn forward<'a>(reader: &mut Reader<'a>, kind: u8, now: Instant) -> Option<Forwar
         _ => None,
     };
     let flags = reader.byte()?;
+    let (lasting, qos) =
+        if flags & QOS == QOS { Flags::split_lasting(reader.byte()?) } else { (Flags::NONE, flags & QOS) };
+    let flag = |bit, flag| if flags & bit == 0 { Flags::NONE } else { flag };
     let left = Some(reader.number()?).filter(|&left| left != NEVER);
     let publisher = PublisherKey(reader.number()?);
     let topic = reader.text().filter(|topic| !topic.is_empty())?;
@@ -186,10 +189,9 @@ fn forward<'a>(reader: &mut Reader<'a>, kind: u8, now: Instant) -> Option<Forwar
         payload: reader.0,
         blob: None,
         sender,
-        qos: QoS::from_bits(flags & 3)?,
+        qos: QoS::from_bits(qos)?,
         retain: flags & RETAIN != 0,
-        is_will: flags & WILL != 0,
-        was_delayed: flags & DELAYED != 0,
+        flags: lasting.with(flag(WILL, Flags::WILL)).with(flag(DELAYED, Flags::DELAYED)),
         expiry_at: left.map(|left| now + std::time::Duration::from_micros(left)),
         publisher,
     };

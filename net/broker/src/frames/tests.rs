@@ -187,6 +187,20 @@ fn reread(mut bytes: &[u8]) -> Option<(String, Vec<u8>)> {
 }
 
 #[test]
+fn every_flag_arrives_and_only_lasting_ones_take_a_second_byte() {
+    let (lasting, _) = Flags::split_lasting(0xf0);
+    let sizes = [Flags::NONE, Flags::WILL, Flags::DELAYED, lasting, lasting.with(Flags::WILL)].map(|flags| {
+        let mut batch = Blocks::default();
+        put(&Forward { message: MessageView { flags, ..message(b"x") }, ..unawaited(b"") }, &mut batch);
+        let bytes = bytes_of(batch);
+        let Some(Frame::Deliver(read)) = next(&mut &bytes[..], NOW, &mut Last::default()) else { panic!("a message") };
+        assert_eq!((read.message.flags, read.message.qos, read.message.payload), (flags, QoS::ExactlyOnce, &b"x"[..]));
+        bytes.len()
+    });
+    assert_eq!(sizes.map(|size| size - sizes[0]), [0, 0, 0, 1, 1]);
+}
+
+#[test]
 fn a_silent_member_needs_no_code_that_older_nodes_do_not_know() {
     let offer = |worst| {
         let mut offer = Blocks::default();
@@ -280,6 +294,7 @@ fn a_message_is_its_payload_alone_if_nothing_else_differs_from_the_last_that_may
         of(MessageView { topic: "a/c", ..plain.message }),
         of(MessageView { properties: &[1, 0], ..plain.message }),
         of(MessageView { retain: false, ..plain.message }),
+        of(MessageView { flags: Flags::split_lasting(0x10).0, ..plain.message }),
         of(MessageView { publisher: PublisherKey(78), ..plain.message }),
     ];
     for forward in differing {

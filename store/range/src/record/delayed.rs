@@ -9,7 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::delayed::{Delay, DelayedMessage, ENVELOPE_PREFIX};
-use bifro_core::message::{Message, MessageView, QoS};
+use bifro_core::message::{Flags, Message, MessageView, QoS};
 use bifro_core::time::Instant;
 use core::time::Duration;
 
@@ -58,7 +58,8 @@ impl DelayEnvelope {
             (true, micros) => Delay::Until(Instant::from_micros(micros)),
         };
         let (qos, retain) = (QoS::from_bits(reader.u8()?).ok_or(RecordError::Value("QoS"))?, reader.flag()?);
-        let message = MessageView { topic, qos, retain, sender: &[], is_will: false, ..view }.to_message();
+        let flags = view.flags.without(Flags::WILL);
+        let message = MessageView { topic, qos, retain, sender: &[], flags, ..view }.to_message();
         let terms = read_terms(&mut reader)?;
         reader.finish().map(|()| (delay, with_terms(terms, message)))
     }

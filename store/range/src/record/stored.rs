@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bifro_core::blob::{Blob, BlobId};
 use bifro_core::client::{Client, ClientInfo, Peer, Transport, Version};
 use bifro_core::ids::PublisherKey;
-use bifro_core::message::{Message, MessageView, QoS};
+use bifro_core::message::{Flags, Message, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -42,7 +42,7 @@ pub(crate) fn write_view(writer: &mut Writer<'_>, view: MessageView<'_>) {
         writer.bytes(view.payload);
         writer.u8(view.qos as u8);
     }
-    writer.u8(u8::from(view.retain));
+    writer.u8(view.flags.lasting_bits() | u8::from(view.retain));
     writer.maybe_instant(view.expiry_at);
     writer.u64(view.publisher.0);
 }
@@ -63,8 +63,9 @@ pub(crate) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<ReadMessage<'a>, 
         blob = Some(Blob::pending(BlobId::decode(core::mem::take(&mut payload)).ok_or(RecordError::Value("blob"))?));
     }
     let qos = QoS::from_bits(qos & !NAMES_BLOB).ok_or(RecordError::Value("QoS"))?;
-    let (retain, expiry_at, publisher) = (reader.flag()?, reader.maybe_instant()?, PublisherKey(reader.u64()?));
-    let view = MessageView { properties, retain, expiry_at, ..MessageView::new(topic, payload, qos, publisher) };
+    let (flags, retain @ (0 | 1)) = Flags::split_lasting(reader.u8()?) else { return Err(RecordError::Value("flag")) };
+    let (retain, expiry_at, publisher) = (retain == 1, reader.maybe_instant()?, PublisherKey(reader.u64()?));
+    let view = MessageView { properties, retain, flags, expiry_at, ..MessageView::new(topic, payload, qos, publisher) };
     Ok(ReadMessage { view, blob })
 }
 

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{ClientInfo, Peer, Transport, Version};
 use bifro_core::ids::PublisherKey;
-use bifro_core::message::{MessageView, QoS};
+use bifro_core::message::{Flags, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
 use proptest::prelude::*;
 
@@ -55,6 +55,18 @@ fn client_and_message_are_read_as_they_were_written() {
     assert_eq!(again, bytes);
     assert_eq!((&*client.user, client.version, client.rules.len()), ("ann", Version::V311, 2));
     assert_eq!((message.topic(), message.payload()), ("a/b", &b"payload"[..]));
+}
+
+#[test]
+fn a_record_keeps_the_lasting_flags_and_no_others() {
+    let (lasting, _) = Flags::split_lasting(0xa0);
+    for retain in [false, true] {
+        let plain = MessageView::new("a", b"payload", QoS::AtLeastOnce, PublisherKey(1));
+        let message =
+            MessageView { retain, flags: lasting.with(Flags::WILL).with(Flags::DELAYED), ..plain }.to_message();
+        let read = decode_message(&encode_message(&message, Instant::default()), Instant::default()).expect("intact");
+        assert_eq!((read.flags(), read.retain()), (lasting, retain));
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::*;
 use bifro_core::limits::ABSENT_SHARE_BYTES_MIN;
+use bifro_core::message::Flags;
 use bifro_core::timing::ABANDONED_AFTER;
 
 const STORED: &str = "inserted Ok(())";
@@ -88,7 +89,7 @@ fn a_session_that_has_refused_takes_messages_again_only_when_it_has_headroom() {
 fn a_full_session_takes_a_will() {
     let mut kept = with_full_session(4);
     let plain = MessageView::new("a/b", b"will", QoS::AtLeastOnce, PublisherKey(1));
-    let will = MessageView { is_will: true, ..plain }.to_message();
+    let will = MessageView { flags: Flags::WILL, ..plain }.to_message();
     let lines = kept.run(|kept, out| kept.table.insert(kept.now, TO, &kept.tenant, &kept.places, &will, None, out));
     assert_eq!(lines, [STORED]);
     assert_eq!(kept.drain(0).last().unwrap(), "will");

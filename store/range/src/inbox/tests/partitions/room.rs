@@ -1,6 +1,7 @@
 //! A partition shares the room of its queue with the others.
 
 use super::*;
+use bifro_core::message::Flags;
 use bifro_core::queue::{Pool, Stake};
 
 /// Returns the stake of the other partitions, with this many entries.
@@ -51,7 +52,7 @@ fn a_full_backlog_takes_wills_and_has_a_reserve_for_presence_events() {
     let mut rig = Rig::new(terms(16, false));
     assert_eq!(rig.publish(0..20), 16);
     let plain = message("999", QoS::AtLeastOnce);
-    let will = MessageView { is_will: true, ..plain.view() }.to_message();
+    let will = MessageView { flags: Flags::WILL, ..plain.view() }.to_message();
     let event = MessageView { publisher: PublisherKey::PRESENCE, ..plain.view() }.to_message();
     let answers = rig.insert(&[will.clone(), event.clone(), event, will], None);
     assert_eq!(answers, [Ok(()), Ok(()), Err(PortError::QuotaExceeded), Ok(())]);
