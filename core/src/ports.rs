@@ -15,14 +15,15 @@ pub use inbox::{
     AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, InboxMessage, InboxOwner, Left,
     OpenLookup, Origin, OwnerRef, Subscribed,
 };
-pub use internal::{ConnectionId, HandedBack, InternalKind, InternalPublish, InternalState, StoredPublish};
+pub use internal::{ConnectionId, DuePublish, HandedBack, InternalKind, InternalState, StoredPublish};
 pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
-pub use requests::{Asker, DictAnswer, InboxAnswer, InboxRequest, InsertAnswer, RetainAnswer, RetainRequest};
+pub use requests::{
+    Asker, DictAnswer, InboxAnswer, InboxRequest, InsertAnswer, Insertion, RetainAnswer, RetainRequest,
+};
 
 use crate::absence::Missed;
 use crate::client::Client;
-use crate::delayed::DueMessage;
-use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::plugin::Authorizer;
 use crate::round::Standing;
@@ -183,16 +184,16 @@ impl<M> Default for Out<M> {
 pub enum Completion {
     /// Another node has gone on without this one.
     Missed(Arc<Missed>),
-    /// `register`: the connection is the only owner of its client id now; the old one is gone.
-    Registered {
-        /// The request.
-        req: ReqId,
-    },
-    /// The connection must close: another one has registered its client id. Answer with `unregister`.
-    Kick {
-        /// Connection on this shard.
-        conn: ConnRef,
-    },
+    /// From the session dict.
+    Dict(DictAnswer),
+    /// From a range of persistent sessions.
+    Inbox(Asker, InboxAnswer),
+    /// About an [`Insertion`].
+    Insert(InsertAnswer),
+    /// About retained messages.
+    Retain(ReqId, RetainAnswer),
+    /// A range has a message to publish.
+    Due(DuePublish),
     /// `add_route` is done: from now on every publish on this node finds the route.
     RouteAdded {
         /// The request.
@@ -200,61 +201,8 @@ pub enum Completion {
         /// Refusal, if any; then there is no route.
         result: Result<(), PortError>,
     },
-    /// `attach` is done.
-    Attached {
-        /// The request.
-        req: ReqId,
-        /// The inbox and its session state.
-        result: Result<Box<Attached>, PortError>,
-    },
-    /// `attach` or `discard` has waited for the will of the client's last connection. Repeat it.
-    AskAgain {
-        /// The request.
-        req: ReqId,
-    },
-    /// `detach` or `discard` is done.
-    Detached {
-        /// The request.
-        req: ReqId,
-    },
-    /// `subscribe` is done, route included.
-    InboxSubscribed {
-        /// The request.
-        req: ReqId,
-        /// The subscription, or the refusal.
-        result: Result<Subscribed, PortError>,
-    },
-    /// `unsubscribe` is done.
-    InboxUnsubscribed {
-        /// The request.
-        req: ReqId,
-        /// Whether there was such a subscription.
-        existed: bool,
-    },
-    /// A step of a QoS 2 exchange, such as `note_received`, is done and durable.
-    InboxDone {
-        /// The request.
-        req: ReqId,
-        /// [`PortError::NotOwner`] if another connection has the inbox by now. Nothing was done then.
-        result: Result<(), PortError>,
-    },
-    /// Answers `inquire`.
-    Found {
-        /// The request.
-        req: ReqId,
-        /// Groups that have the publish.
-        groups: Vec<u64>,
-        /// Processes that were about to give it to a group member. A live one can be asked whether it did.
-        given: Vec<Given>,
-    },
-    /// The connection's inbox has a new leader. Answer with `reattach`.
+    /// The connection's inbox has a new leader. Answer with [`InboxRequest::Reattach`].
     InboxMoved {
-        /// Connection on this shard.
-        conn: ConnRef,
-    },
-    /// The connection's inbox has no leader, or the leader no longer accepts it as the owner. The connection must
-    /// close. Its client may attach again at once.
-    InboxLost {
         /// Connection on this shard.
         conn: ConnRef,
     },
@@ -277,103 +225,6 @@ pub enum Completion {
     TenantFound {
         /// Its name.
         name: TenantName,
-    },
-    /// `insert` is done: every inbox named has the message, or has dropped it by its overflow rule.
-    Inserted {
-        /// The request.
-        req: ReqId,
-        /// Refusal of the whole insertion, if any: the publisher must not be told that it succeeded.
-        result: Result<(), PortError>,
-    },
-    /// These insertions wait behind others, which make progress. Repeated several times a second while that is so.
-    InboxProgress {
-        /// The requests.
-        reqs: Vec<ReqId>,
-    },
-    /// Comes just before [`Completion::Inserted`] if a receiving client is behind. When the rest of the publish is
-    /// done, the publisher must wait for [`Completion::InboxCaughtUp`].
-    InboxBehind {
-        /// The request.
-        req: ReqId,
-    },
-    /// Publishers need not wait any more.
-    InboxCaughtUp {
-        /// The requests.
-        reqs: Vec<ReqId>,
-    },
-    /// Messages for the live owner of an inbox, in order. There may be none.
-    InboxPush {
-        /// Connection on this shard.
-        conn: ConnRef,
-        /// The messages.
-        messages: Vec<InboxMessage>,
-    },
-    /// The answer to `find_backlog`. It follows the pushes of all messages before `begins_at` that still exist.
-    InboxBacklog {
-        /// Connection on this shard.
-        conn: ConnRef,
-        /// No message before this one waits in the inbox.
-        begins_at: InboxSeq,
-    },
-    /// Every lookup finds the message of this `set` now, though it is not durable yet. Without this
-    /// completion, that holds from [`Completion::RetainSet`] on.
-    RetainVisible {
-        /// The request.
-        req: ReqId,
-    },
-    /// `set` is done.
-    RetainSet {
-        /// The request.
-        req: ReqId,
-        /// Refusal, if any.
-        result: Result<(), PortError>,
-    },
-    /// `find` is done.
-    Retained {
-        /// The request.
-        req: ReqId,
-        /// What matched, already within the limits.
-        messages: Vec<RetainedMessage>,
-        /// Where `find_more` continues, if there is more.
-        rest: Option<Box<RetainedRest>>,
-    },
-    /// `find` has failed, because no node with retained messages can be reached.
-    RetainedUnavailable {
-        /// The request.
-        req: ReqId,
-    },
-    /// A will's delay is over or its session has expired: publish it on behalf of this client.
-    WillDue {
-        /// Whose will.
-        client: Client,
-        /// The will.
-        will: Arc<Message>,
-        /// Set if its session keeps it until `finish_internal`.
-        stored: Option<StoredPublish>,
-    },
-    /// A delayed message is due. Its range keeps it until `finish_internal`, and its place until `vacate_internal`.
-    DelayedDue(Box<DueMessage>),
-    /// A connection has ended without detaching, and a queue wants presence events.
-    OwnerLost {
-        /// Its client.
-        client: Client,
-        /// The connection.
-        connection: ConnectionId,
-        /// Where that fact stays until `finish_internal`.
-        stored: StoredPublish,
-    },
-    /// A message that the ended session of a member has left, for another member of its shared group.
-    Redeliver {
-        /// Tenant.
-        tenant: TenantIdx,
-        /// The group's filter, without prefix.
-        filter: Box<str>,
-        /// The group.
-        group: GroupName,
-        /// The message.
-        message: Arc<Message>,
-        /// Where it stays until `finish_internal`.
-        stored: StoredPublish,
     },
     /// `stage` is done.
     BlobStaged {

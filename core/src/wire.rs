@@ -1,4 +1,4 @@
-//! Derives the form in which a type travels between nodes from its definition: see [`wire!`](crate::wire!).
+//! Derives the form in which a type travels between nodes from its definition: see the macro `wire!`.
 //!
 //! Fields follow each other without names or padding. A number takes seven bits of each byte, and a list begins with
 //! its length. A variant begins with its position, so a new one goes last.
@@ -113,11 +113,11 @@ pub trait Variants: Sized {
     fn take_fields(position: usize, from: &mut impl Source) -> Option<Self>;
 }
 
-/// Defines a struct or an enum, and implements [`Wire`](crate::wire::Wire) for it. A variant has named fields, one
+/// Defines a struct or an enum, and implements `Wire` for it. A variant has named fields, one
 /// unnamed field, or none.
 ///
-/// A field with `#[since(V0_6)]` is left out on links before that [`LinkVersion`](crate::version::LinkVersion), and
-/// then arrives with its default value. The attribute goes after the field's comment.
+/// A field with `#[since(V0_6)]` is left out on links before that `LinkVersion`, and then arrives with its default
+/// value. The attribute goes after the field's comment.
 #[macro_export]
 macro_rules! wire {
     (

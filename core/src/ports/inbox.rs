@@ -58,8 +58,8 @@ wire!(
         /// The lookups that the last connection has not finished.
         #[since(V0_6)]
         pub lookups: Vec<OpenLookup>,
-        /// The delayed will of a session that this connection has ended, and its client. The connection publishes it, so
-        /// that it goes before the connection's own messages. Only without storage.
+        /// The delayed will of a session that this connection has ended, and its client. The connection publishes it,
+        /// so that it goes before the connection's own messages. Only without storage.
         #[since(V0_6)]
         pub will: Option<(Client, Arc<Message>)>,
     }

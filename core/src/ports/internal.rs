@@ -11,7 +11,7 @@ use alloc::sync::Arc;
 
 /// What a range wants the driver to publish.
 #[derive(Debug)]
-pub enum InternalPublish {
+pub enum DuePublish {
     /// A will's delay is over or its session has expired.
     Will {
         /// Whose will.

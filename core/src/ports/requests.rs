@@ -1,13 +1,15 @@
 //! What the driver asks a service, and what it is answered. Each of these types is the same in the state machine, on
-//! a shard, between shards and [on the wire](crate::wire). So a new variant goes last.
-#![allow(missing_docs, reason = "the comment of a variant explains its fields")]
+//! a shard, between shards and [on the wire](mod@crate::wire). So a new variant goes last.
+#![allow(missing_docs, reason = "the comment of a request or an answer explains its fields")]
 
 use super::{
-    AttachTerms, Attached, DetachState, Given, InHand, InboxMessage, Origin, OwnerRef, PortError, RetainWrite,
-    RetainedMessage, RetainedRest, SubOptions, Subscribed,
+    AttachTerms, Attached, DetachState, Flush, Given, InHand, InboxMessage, InboxPlaces, Origin, OwnerRef, PortError,
+    RetainWrite, RetainedMessage, RetainedRest, SubOptions, Subscribed,
 };
 use crate::client::Client;
-use crate::ids::{ConnRef, InboxSeq, ReqId, Slot, TenantIdx};
+use crate::ids::{ConnRef, InboxSeq, RangeIdx, ReqId, Slot, TenantIdx};
+use crate::message::Message;
+use crate::round::Standing;
 use crate::wire;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -112,7 +114,20 @@ wire!(
     }
 );
 
-/// The answer to the insertion of a message into inboxes. Insertions never leave their node.
+/// Stores one message in some inboxes of one range, and pushes it to their connected owners. It never leaves its node.
+#[derive(Debug)]
+pub struct Insertion {
+    pub range: RangeIdx,
+    pub tenant: TenantIdx,
+    pub places: InboxPlaces,
+    pub message: Arc<Message>,
+    /// A publish with an origin is stored only once until [`InboxRequest::Forget`], even across a crash.
+    pub origin: Option<Origin>,
+    /// Set for a member of a shared group. If its standing is worse, the answer is [`PortError::Declined`].
+    pub worst: Option<Standing>,
+}
+
+/// The answer to an [`Insertion`].
 #[derive(Debug)]
 pub enum InsertAnswer {
     /// Every inbox has the message, or has dropped it by its overflow rule. After a refusal, the publisher must not be
@@ -162,6 +177,19 @@ wire!(
         },
     }
 );
+
+impl RetainRequest {
+    /// Sets a message that must be on the disk before the answer.
+    pub fn set(publisher: &Client, message: &Arc<Message>) -> Self {
+        let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
+        Self::Set(RetainWrite { retained, flush: Flush::Awaited, lost_at: None })
+    }
+
+    /// Finds the first page.
+    pub fn find(filter: &str) -> Self {
+        Self::Find { filter: filter.into(), rest: None }
+    }
+}
 
 wire!(
     /// The answer to a [`RetainRequest`].

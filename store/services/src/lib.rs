@@ -33,7 +33,6 @@
 
 mod absences;
 mod blobs;
-mod completions;
 mod context;
 mod dict;
 mod dist;

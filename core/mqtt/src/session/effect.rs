@@ -14,7 +14,7 @@ use bifro_core::ids::InboxSeq;
 use bifro_core::jobs::Fate;
 use bifro_core::message::Message;
 use bifro_core::plugin::{AuthRequest, Authorizer, ClientCertificate};
-use bifro_core::ports::{AttachTerms, DetachState, GroupName, InHand, RetainedRest, SubOptions};
+use bifro_core::ports::{AttachTerms, DetachState, GroupName, InHand, InboxRequest, RetainedRest, SubOptions};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use core::net::SocketAddr;
@@ -226,10 +226,9 @@ pub enum Effect {
     Commit(Vec<InboxSeq>),
     /// As [`Effect::Commit`], for messages that the client may not read. Those of shared groups go to other members.
     HandBack(Vec<InboxSeq>),
-    /// Tell the durable inbox that the client has the retained messages of all its subscriptions.
-    CommitRetained,
-    /// Ask the inbox where its backlog begins. An answer, if one comes, is for `Session::handle_backlog`.
-    FindBacklog,
+    /// Send this request to the session's inbox, without an id. An answer, if one comes, is for
+    /// [`Session::handle_answer`](super::Session::handle_answer).
+    Ask(Box<InboxRequest>),
     /// The delivery of the job with this ticket has ended without success.
     JobEnded(InboxSeq, Fate),
     /// Report the received messages to the inbox's new leader.

@@ -44,6 +44,7 @@ mod inbound;
 mod lookups;
 mod outbound_acks;
 mod permission;
+mod questions;
 mod queue;
 mod reload;
 mod requests;

@@ -23,7 +23,7 @@ const PENDING_MAX: usize = 8;
 pub(super) struct Requests {
     waiting: VecDeque<Request>,
     pub(super) lookups: Lookups,
-    /// A durable inbox waits for [`Effect::CommitRetained`].
+    /// A durable inbox waits for [`CommitRetained`](bifro_core::ports::InboxRequest::CommitRetained).
     pub(super) owes_commit: bool,
 }
 

@@ -13,7 +13,7 @@ use super::lookups::{Behind, Lookup, Lookups, Page};
 use super::queue::Queued;
 use super::requests::{PendingFilter, Requests};
 use super::subscriptions::split_filter;
-use super::{Cx, Effect, Outbox, Session, Token};
+use super::{Cx, Outbox, Session, Token};
 use crate::codec::Fanout;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -24,7 +24,7 @@ use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX, IN
 use bifro_core::message::QoS;
 use bifro_core::pace::Window;
 use bifro_core::plugin::{Action, Manner};
-use bifro_core::ports::{OpenLookup, RetainedMessage, RetainedRest, SubOptions};
+use bifro_core::ports::{InboxRequest, OpenLookup, RetainedMessage, RetainedRest, SubOptions};
 use bifro_core::timing::BACKLOG_SILENCE_MAX;
 use smallvec::SmallVec;
 
@@ -109,7 +109,7 @@ impl Session {
         lookups.asked.insert(token, lookup);
     }
 
-    /// Answer to [`Effect::FindRetained`]. The messages go through the queue, exempt from
+    /// Answer to `Effect::FindRetained`. The messages go through the queue, exempt from
     /// its limits, so that as many as the lookup's own limits allow reach even a slow client. `rest` is the cursor of
     /// the next page.
     pub fn handle_retained(
@@ -225,7 +225,7 @@ impl Session {
         let mut in_flight = self.outbound.iter().flat_map(|outbound| &outbound.in_flight);
         if requests.owes_commit && !requests.lookups.is_holding && in_flight.all(|message| message.seq.is_some()) {
             requests.owes_commit = false;
-            out.effects.push(Effect::CommitRetained);
+            self.ask_inbox(|owner| InboxRequest::CommitRetained { owner }, out);
         }
     }
 
@@ -281,15 +281,17 @@ impl Session {
     pub(super) fn handle_silent_backlog(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let is_idle = self.outbound.as_deref().is_none_or(|it| it.is_clear() && it.in_flight.is_empty());
         match self.requests.as_deref().map(|requests| &requests.lookups) {
-            Some(lookups) if !self.blocks_inbox(lookups) => out.effects.push(Effect::FindBacklog),
+            Some(lookups) if !self.blocks_inbox(lookups) => {
+                self.ask_inbox(|owner| InboxRequest::FindBacklog { owner }, out)
+            }
             Some(lookups) if is_idle => self.send_ahead(cx, lookups.held.len(), out),
             _ => {}
         }
         self.continue_retained(cx, out);
     }
 
-    /// Answer to [`Effect::FindBacklog`]: no message before `begins_at` is still to come.
-    pub fn handle_backlog(&mut self, cx: &Cx<'_>, begins_at: InboxSeq, out: &mut Outbox<'_>) {
+    /// The inbox says that no message before `begins_at` is still to come.
+    pub(super) fn handle_backlog(&mut self, cx: &Cx<'_>, begins_at: InboxSeq, out: &mut Outbox<'_>) {
         if self.is_connected() {
             self.pass_backlog(cx, Some(begins_at), out);
             self.drain(cx, out);

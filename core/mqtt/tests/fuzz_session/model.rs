@@ -210,7 +210,7 @@ impl Model {
             }
             Effect::JobEnded(..) => unreachable!("the model assigns no work"),
             Effect::Commit(done) | Effect::HandBack(done) => assert!(self.persistent && !done.is_empty()),
-            Effect::CommitRetained | Effect::FindBacklog | Effect::Reattach(_) => assert!(self.persistent),
+            Effect::Ask(_) | Effect::Reattach(_) => assert!(self.persistent),
             Effect::Redeliver { .. } => assert!(!self.persistent),
             Effect::Applied(_) => unreachable!("no operator takes part"),
             Effect::Close(_) => self.closes += 1,

@@ -12,7 +12,7 @@ use bifro_core::ids::{PublisherKey, ShardId, TenantIdx};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::origins::group_id;
 use bifro_core::plugin::Remnant;
-use bifro_core::ports::{Matches, PortError, Receiver};
+use bifro_core::ports::{Matches, PortError, Receiver, RetainRequest};
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantName;
 use bifro_core::time::Instant;
@@ -136,7 +136,7 @@ pub(crate) fn retain(hub: &mut Hub, client: &Client, message: &Arc<Message>, rep
 
 pub(crate) fn set_retained(now: Instant, services: &mut Port, Retention { tenant, client, message, reply }: Retention) {
     let req = services.expect(Awaited::OperatorRetain(reply));
-    services.ask().set(now, req, &tenant, &client, &message);
+    services.ask().ask_retain(now, req, &tenant, RetainRequest::set(&client, &message));
 }
 
 fn distinct<T: Ord>(items: impl Iterator<Item = T>) -> u64 {

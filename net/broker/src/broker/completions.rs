@@ -9,75 +9,50 @@ use crate::disconnect::leaving;
 use crate::hub::Hub;
 use crate::hub::port::Awaited;
 use crate::mutation::Mutation;
-use crate::publish::{Event, HandedBack};
+use crate::publish::Event;
 use crate::session::{inbox, retained, subscriptions, workers};
 use bifro_core::blob::BlobBytes;
 use bifro_core::ids::{ConnRef, ReqId};
-use bifro_core::ports::{Completion, PortError};
+use bifro_core::ports::{
+    Asker, Completion, DictAnswer, DuePublish, InboxAnswer, InsertAnswer, PortError, RetainAnswer,
+};
 use std::time::Duration;
 
 impl Broker {
     /// All shards have recovered, so receivers can be found. Publishes the messages that fell due before.
     pub fn publish_early(&mut self) {
-        for completion in self.early.take().unwrap_or_default() {
-            self.handle_completion(completion);
+        for publish in self.early.take().unwrap_or_default() {
+            self.publish_due(publish);
         }
     }
 
     pub(crate) fn handle_completion(&mut self, completion: Completion) {
-        let Self { hub, held, .. } = self;
+        let hub = &mut self.hub;
         let Hub { clients, services, .. } = hub;
-        // In a cluster, routing waits by itself.
-        if let Some(early) = self.early.as_mut().filter(|_| is_internal(&completion))
-            && !services.peek().cluster().is_replicated
-        {
-            return early.push(completion);
-        }
         match completion {
-            Completion::Registered { req } => self.admission.handle_registered(clients, services, req),
-            Completion::Attached { req, result } => attach::handle_attached(hub, &mut self.wills, req, result),
-            Completion::AskAgain { req } => attach::ask_again(clients, services, req),
-            Completion::Kick { .. } if Mutation::IgnoreKicks.is_planted() => {}
-            Completion::Kick { conn } => self.endings.take_over(hub, conn.slot),
-            Completion::Detached { req } => detached(hub, req),
+            Completion::Dict(DictAnswer::Registered { req, .. }) => {
+                self.admission.handle_registered(clients, services, req)
+            }
+            Completion::Dict(DictAnswer::Kick { .. }) if Mutation::IgnoreKicks.is_planted() => {}
+            Completion::Dict(DictAnswer::Kick { conn }) => self.endings.take_over(hub, conn.slot),
+            Completion::Inbox(Asker::Request(req), answer) => self.handle_inbox_answer(req, answer),
+            Completion::Inbox(Asker::Owner(slot), answer) => inbox::tell_owner(clients, services, slot, answer),
+            Completion::Insert(answer) => handle_insert_answer(hub, answer),
+            Completion::Retain(req, answer) => handle_retain_answer(hub, req, answer),
+            Completion::Due(publish) => match &mut self.early {
+                // In a cluster, routing waits by itself.
+                Some(early) if !services.peek().cluster().is_replicated => early.push(publish),
+                _ => self.publish_due(publish),
+            },
 
             Completion::RouteAdded { req, result } => subscriptions::handle_route_added(clients, services, req, result),
-            Completion::InboxSubscribed { req, result } => {
-                subscriptions::handle_subscribed(clients, services, req, result)
-            }
-            Completion::InboxUnsubscribed { req, .. } => subscriptions::handle_unsubscribed(clients, services, req),
-            Completion::Retained { req, messages, rest } => {
-                retained::handle_page(clients, services, req, messages, rest)
-            }
-            Completion::RetainedUnavailable { req } => retained::handle_unavailable(clients, services, req),
-            Completion::InboxPush { conn, messages } => inbox::deliver(clients, services, conn.slot, messages),
-            Completion::InboxBacklog { conn, begins_at } => inbox::handle_backlog(clients, conn.slot, begins_at),
-            Completion::InboxDone { req, result } => inbox_done(hub, req, result),
             Completion::InboxMoved { conn } => self.handle_inbox_moved(conn),
-            Completion::InboxLost { conn } => inbox::handle_lost(clients, conn.slot),
             Completion::Jobs(handout) => self.workers.send_jobs(clients, services, handout),
             Completion::WorkerHangs(slot) => workers::dismiss(clients, slot),
-
-            Completion::Inserted { req, result } => hub.route(Event::Completed(req, result)),
-            Completion::RetainVisible { req } => hub.route(Event::Visible(req)),
-            Completion::RetainSet { req, result } => retain_set(hub, req, result),
-            Completion::InboxProgress { reqs } => hub.route(Event::InboxProgress(&reqs)),
-            Completion::InboxBehind { req } => hub.route(Event::InboxBehind(req)),
-            Completion::InboxCaughtUp { reqs } => reqs.into_iter().for_each(|req| hub.route(Event::InboxCaughtUp(req))),
-            Completion::Found { req, groups, given } => hub.route(Event::Found { req, groups: &groups, given: &given }),
             Completion::LeaderLost { node, range } => hub.route(Event::LeaderLost(node, range)),
             Completion::SettleRange { range, token } => hub.route(Event::SettleRange(range, token)),
             Completion::BlobStaged { req } => blob_ready(hub, req, None),
             Completion::BlobLoaded { req, bytes } => blob_ready(hub, req, bytes),
-            Completion::Redeliver { tenant, filter, group, message, stored } => {
-                hub.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));
-            }
-
-            Completion::WillDue { client, will, stored } => held.will_due(hub, client, will, stored),
-            Completion::DelayedDue(due) => held.decide_or_hold(hub, Undecided::Delayed(due)),
-            Completion::OwnerLost { client, connection, stored } => {
-                self.presence.publish_loss(hub, client, connection, stored);
-            }
             Completion::Missed(missed) => {
                 self.cluster.gaps.note_missed(clients.now, &missed);
                 self.cluster.stale.note_moved(missed.clients.as_deref());
@@ -85,6 +60,34 @@ impl Broker {
             // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
             Completion::TenantFound { name } => _ = hub.intern_tenant(&name),
             Completion::Event(event) => clients.report(event),
+        }
+    }
+
+    fn handle_inbox_answer(&mut self, req: ReqId, answer: InboxAnswer) {
+        let hub = &mut self.hub;
+        let Hub { clients, services, .. } = hub;
+        match answer {
+            InboxAnswer::Attached(result) => attach::handle_attached(hub, &mut self.wills, req, result),
+            InboxAnswer::AskAgain => attach::ask_again(clients, services, req),
+            InboxAnswer::Detached => detached(hub, req),
+            InboxAnswer::Subscribed(result) => subscriptions::handle_subscribed(clients, services, req, result),
+            InboxAnswer::Unsubscribed { .. } => subscriptions::handle_unsubscribed(clients, services, req),
+            InboxAnswer::Done(result) => inbox_done(hub, req, result),
+            InboxAnswer::Found { groups, given } => hub.route(Event::Found { req, groups: &groups, given: &given }),
+            // The others are for the owner of a session. Only a faulty peer can send one here.
+            _ => {}
+        }
+    }
+
+    fn publish_due(&mut self, publish: DuePublish) {
+        let hub = &mut self.hub;
+        match publish {
+            DuePublish::Will { client, will, stored } => self.held.will_due(hub, client, will, stored),
+            DuePublish::Delayed(due) => self.held.decide_or_hold(hub, Undecided::Delayed(due)),
+            DuePublish::Loss { client, connection, stored } => {
+                self.presence.publish_loss(hub, client, connection, stored)
+            }
+            DuePublish::HandBack(message) => hub.route(Event::HandedBack(*message)),
         }
     }
 
@@ -120,10 +123,25 @@ fn inbox_done(hub: &mut Hub, req: ReqId, result: Result<(), PortError>) {
     }
 }
 
-fn retain_set(hub: &mut Hub, req: ReqId, result: Result<(), PortError>) {
-    match hub.services.requests.remove(&req) {
-        Some(Awaited::OperatorRetain(reply)) => reply.send(result),
-        _ => hub.route(Event::Completed(req, result)),
+fn handle_insert_answer(hub: &mut Hub, answer: InsertAnswer) {
+    match answer {
+        InsertAnswer::Inserted { req, result } => hub.route(Event::Completed(req, result)),
+        InsertAnswer::Progress(reqs) => hub.route(Event::InboxProgress(&reqs)),
+        InsertAnswer::Behind(req) => hub.route(Event::InboxBehind(req)),
+        InsertAnswer::CaughtUp(reqs) => reqs.into_iter().for_each(|req| hub.route(Event::InboxCaughtUp(req))),
+    }
+}
+
+fn handle_retain_answer(hub: &mut Hub, req: ReqId, answer: RetainAnswer) {
+    let Hub { clients, services, .. } = hub;
+    match answer {
+        RetainAnswer::Visible => hub.route(Event::Visible(req)),
+        RetainAnswer::Set(result) => match services.requests.remove(&req) {
+            Some(Awaited::OperatorRetain(reply)) => reply.send(result),
+            _ => hub.route(Event::Completed(req, result)),
+        },
+        RetainAnswer::Found { messages, rest } => retained::handle_page(clients, services, req, messages, rest),
+        RetainAnswer::Unavailable => retained::handle_unavailable(clients, services, req),
     }
 }
 
@@ -135,9 +153,4 @@ fn blob_ready(hub: &mut Hub, req: ReqId, bytes: Option<BlobBytes>) {
         Some(Awaited::DelayedBlob(tenant, due)) => delayed::blob_loaded(hub, tenant, &due, bytes),
         _ => hub.route(Event::BlobReady(req, bytes)),
     }
-}
-
-const fn is_internal(completion: &Completion) -> bool {
-    use Completion::{DelayedDue, OwnerLost, Redeliver, WillDue};
-    matches!(completion, WillDue { .. } | DelayedDue(_) | OwnerLost { .. } | Redeliver { .. })
 }

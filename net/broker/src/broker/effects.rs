@@ -7,11 +7,11 @@ use crate::hub::Hub;
 use crate::hub::port::Awaited;
 use crate::session::subscriptions::{self, Subscription};
 use crate::session::{inbox, retained};
-use bifro_core::ids::{InboxSeq, Slot};
+use bifro_core::ids::{InboxSeq, ReqId, Slot};
 use bifro_core::jobs::Fate;
 use bifro_core::plugin::AuthRequest;
+use bifro_core::ports::{InboxRequest, RetainRequest};
 use bifro_mqtt::session::{Closed, Effect};
-use bifro_services::RangeServices;
 
 impl Broker {
     /// Carries out what sessions and services have asked for, until nothing is left.
@@ -71,19 +71,19 @@ impl Broker {
             Effect::WantsSys => (self.wants_sys)(&clients.identified(slot).0.tenant),
             Effect::Applied(code) => self.changes.answer(slot, code),
             Effect::FindRetained { token, filter, rest } => {
-                retained::find(clients, services, slot, token, &filter, rest.as_deref());
+                retained::find(clients, services, slot, token, RetainRequest::Find { filter, rest });
             }
 
             Effect::Commit(done) => self.commit(slot, done),
             Effect::HandBack(seqs) => {
                 let req = services.next_id();
-                services.with_inbox(clients, slot, |services, now, owner| services.hand_back(now, req, owner, seqs));
+                services.ask_inbox(clients, slot, req, |owner| InboxRequest::HandBack { owner, seqs });
             }
-            Effect::CommitRetained => services.with_inbox(clients, slot, RangeServices::commit_retained),
-            Effect::FindBacklog => services.with_inbox(clients, slot, RangeServices::find_backlog),
+            Effect::Ask(request) => services.ask_inbox(clients, slot, ReqId::NONE, |_| *request),
             Effect::Reattach(in_hand) => {
                 clients.metrics.inboxes_moved.add(1);
-                services.with_inbox(clients, slot, |services, now, owner| services.reattach(now, owner, in_hand));
+                let conn = clients.conn_ref(slot);
+                services.ask_inbox(clients, slot, ReqId::NONE, |owner| InboxRequest::Reattach { conn, owner, in_hand });
             }
             Effect::Hold { seq, packet_id } => inbox::hold(clients, services, slot, seq, packet_id),
             Effect::Release { packet_id } => inbox::release(clients, services, slot, packet_id),
@@ -114,7 +114,7 @@ impl Broker {
         let tickets = done.extract_if(.., |seq| seq.is_ticket());
         self.workers.finish_jobs(clients.now, services, slot, tickets, Fate::Done);
         if !done.is_empty() {
-            services.with_inbox(clients, slot, |services, now, owner| services.commit(now, owner, done));
+            services.ask_inbox(clients, slot, ReqId::NONE, |owner| InboxRequest::Commit { owner, done });
         }
     }
 

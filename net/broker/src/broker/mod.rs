@@ -46,7 +46,7 @@ use bifro_core::ids::{ShardId, Slot};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::pause::Pause;
 use bifro_core::plugin::{Authenticator, Authorizer};
-use bifro_core::ports::Completion;
+use bifro_core::ports::DuePublish;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_services::RangeServices;
 use std::sync::Arc;
@@ -108,7 +108,7 @@ pub struct Broker {
     presence: Presence,
     held: Held,
     /// Messages that fell due before all shards had recovered; `None` afterwards.
-    pub(crate) early: Option<Vec<Completion>>,
+    pub(crate) early: Option<Vec<DuePublish>>,
 
     // Buffers that are reused: timers that are due, and bytes that TLS or WebSocket have unwrapped.
     due: Vec<Slot>,

@@ -20,9 +20,9 @@ use crate::clients::Clients;
 use crate::hub::Hub;
 use crate::hub::port::{Awaited, Port};
 use crate::publish::{Departure, Principal};
-use bifro_core::ids::{RangeIdx, Slot};
+use bifro_core::ids::{RangeIdx, ReqId, Slot};
 use bifro_core::message::Message;
-use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner};
+use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxRequest, OwnerRef};
 use hashbrown::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,10 +65,10 @@ impl KeptWills {
 
     /// Reattaches to the inbox of a connection's will, if it has one, after a change of leader.
     pub(crate) fn reattach(&self, clients: &Clients, services: &mut Port, slot: Slot) {
-        let Some(&(inbox, epoch)) = self.places.get(&slot) else { return };
-        let Some((client, tenant)) = clients.identity(slot) else { return };
-        let owner = InboxOwner { conn: clients.conn_ref(slot), client: &client, tenant, inbox, epoch };
-        services.ask().reattach(clients.now, owner, InHand::default());
+        let Some(&((range, inbox), epoch)) = self.places.get(&slot) else { return };
+        let (conn, owner) = (clients.conn_ref(slot), OwnerRef { inbox, epoch });
+        let request = InboxRequest::Reattach { conn, owner, in_hand: InHand::default() };
+        services.ask().ask_inbox(clients.now, ReqId::NONE, range, request);
     }
 
     /// Publishes the will of a closing connection, or leaves that to the leader of its inbox.

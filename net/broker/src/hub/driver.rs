@@ -15,7 +15,7 @@ use bifro_core::client::Version;
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::message::MessageView;
-use bifro_core::ports::{ClusterView, InternalState, Matches, RetainWrite, RetainedMessage, StoredPublish};
+use bifro_core::ports::{ClusterView, InternalState, Matches, StoredPublish};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -66,20 +66,11 @@ impl ShardDriver<'_> {
             ServiceRequest::LoadBlob { message, from } => services.load_blob(now, req, message, Some(from), false),
             ServiceRequest::VacateInternal(internal) => services.vacate_internal(now, internal),
             ServiceRequest::PauseInternal(internal) => services.pause_internal(internal),
-            ServiceRequest::Retain { tenant, client, message, flush, lost_at } => {
-                let retained = RetainedMessage { message: message.clone(), publisher: client.clone() };
-                services.set_with(now, req, self.clients.tenants.ctx(tenant), RetainWrite { retained, flush, lost_at });
+            ServiceRequest::Retain(tenant, request) => {
+                services.ask_retain(now, req, self.clients.tenants.ctx(tenant), request)
             }
-            ServiceRequest::Insert { tenant, inboxes, message, origin } => {
-                services.insert(now, req, tenant, inboxes, message, origin);
-            }
-            ServiceRequest::Offer { tenant, member, message, origin, worst } => {
-                services.offer(now, req, tenant, member, message, origin, worst);
-            }
-            ServiceRequest::NoteReceived(origin) => services.note_received(now, req, origin),
-            ServiceRequest::NoteGiven { origin, nonce } => services.note_given(now, req, origin, nonce),
-            ServiceRequest::Forget { range, origin, in_doubt } => services.forget(now, req, range, origin, in_doubt),
-            ServiceRequest::Inquire { range, origin } => services.inquire(now, req, range, origin),
+            ServiceRequest::Insert(insertion) => services.insert(now, req, insertion),
+            ServiceRequest::Inbox(range, request) => services.ask_inbox(now, req, range, request),
         }
     }
 }

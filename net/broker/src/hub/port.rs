@@ -9,7 +9,7 @@ use bifro_core::blob::Blob;
 use bifro_core::client::Client;
 use bifro_core::delayed::DueMessage;
 use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
-use bifro_core::ports::{AttachTerms, Completion, InboxOwner, Matches, Out, PortError, StoredPublish};
+use bifro_core::ports::{AttachTerms, Completion, InboxRequest, Matches, Out, OwnerRef, PortError, StoredPublish};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use bifro_mqtt::packet::PacketId;
@@ -176,17 +176,17 @@ impl Port {
         self.ask().discard(clients.now, req, &client, clients.tenants.ctx(tenant));
     }
 
-    /// Calls the services on behalf of the connection's inbox, if it has one.
-    pub(crate) fn with_inbox(
+    /// Sends a request to the connection's inbox, if it has one.
+    pub(crate) fn ask_inbox(
         &mut self,
         clients: &Clients,
         slot: Slot,
-        call: impl FnOnce(&mut RangeServices, Instant, InboxOwner<'_>),
+        req: ReqId,
+        request: impl FnOnce(OwnerRef) -> InboxRequest,
     ) {
-        let Some(conn) = clients.conns.get(slot) else { return };
-        let (Some(client), Some((inbox, epoch))) = (conn.session.client(), conn.session.inbox()) else { return };
-        let owner = InboxOwner { conn: clients.conn_ref(slot), client, tenant: conn.session.tenant(), inbox, epoch };
-        call(self.ask(), clients.now, owner);
+        if let Some(((range, inbox), epoch)) = clients.conns.get(slot).and_then(|conn| conn.session.inbox()) {
+            self.ask().ask_inbox(clients.now, req, range, request(OwnerRef { inbox, epoch }));
+        }
     }
 
     /// Calls [`RangeServices::begin_turn`] and records whether there is output to drain.

@@ -2,11 +2,13 @@
 
 use super::{Caller, Departure, NodeReply, NodeRequest, PeerMessage, PublishRef};
 use bifro_core::blob::Blob;
-use bifro_core::client::{Client, Version};
+use bifro_core::client::Version;
 use bifro_core::event::Event as Report;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, Flush, InboxPlaces, InternalState, LivePlaces, Matches, Origin, StoredPublish};
+use bifro_core::ports::{
+    ClusterView, InboxRequest, Insertion, InternalState, LivePlaces, Matches, RetainRequest, StoredPublish,
+};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -53,8 +55,8 @@ pub(crate) enum Effect<'a> {
     Report(&'a Report),
 }
 
-/// A call of the port method with the same name; see [`bifro_core::ports`].
-#[derive(Clone, Copy, Debug)]
+/// A request to the services; see [`bifro_core::ports`].
+#[derive(Debug)]
 pub(crate) enum ServiceRequest<'a> {
     /// Put the new blob of a message on the disks that will need it.
     Stage {
@@ -67,43 +69,12 @@ pub(crate) enum ServiceRequest<'a> {
         message: &'a Message,
         from: NodeIdx,
     },
-    Retain {
-        tenant: TenantIdx,
-        client: &'a Client,
-        message: &'a Arc<Message>,
-        flush: Flush,
-        lost_at: Option<Instant>,
-    },
-    Insert {
-        tenant: TenantIdx,
-        inboxes: (RangeIdx, &'a InboxPlaces),
-        message: &'a Arc<Message>,
-        origin: Option<Origin>,
-    },
-    Offer {
-        tenant: TenantIdx,
-        member: (RangeIdx, Slot, u32),
-        message: &'a Arc<Message>,
-        origin: Option<Origin>,
-        worst: Standing,
-    },
+    Retain(TenantIdx, RetainRequest),
+    Insert(Insertion),
+    Inbox(RangeIdx, InboxRequest),
     FinishInternal(StoredPublish),
     VacateInternal(StoredPublish),
     PauseInternal(StoredPublish),
-    NoteReceived(Origin),
-    NoteGiven {
-        origin: Origin,
-        nonce: u64,
-    },
-    Forget {
-        range: RangeIdx,
-        origin: Origin,
-        in_doubt: bool,
-    },
-    Inquire {
-        range: RangeIdx,
-        origin: Origin,
-    },
 }
 
 /// A QoS 2 publish of a session with a durable inbox.

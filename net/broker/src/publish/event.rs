@@ -4,7 +4,6 @@ use super::fifo::Place;
 use super::internal::Principal;
 use super::large::Receipt;
 use super::pending::{Ack, Waiter};
-use super::redelivery::HandedBack;
 use super::shared::Offer;
 use super::storing::Retaining;
 use super::{
@@ -15,7 +14,7 @@ use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Attached, Given, PortError, Via};
+use bifro_core::ports::{Attached, Given, HandedBack, PortError, Via};
 use bifro_mqtt::session::PublishToken;
 
 /// Something that has happened.

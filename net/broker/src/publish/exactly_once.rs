@@ -23,7 +23,7 @@ use bifro_core::client::Version;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::inquiry::{Groups, Holder};
-use bifro_core::ports::{Given, Origin, PortError};
+use bifro_core::ports::{Given, InboxRequest, Origin, PortError};
 use bifro_mqtt::session::PublishToken;
 use smallvec::SmallVec;
 
@@ -191,7 +191,7 @@ impl Router {
             (Phase::Taking, false) if Mutation::SkipNoting.is_planted() => self.forget_notes(id, false, driver),
             (Phase::Taking, false) => {
                 (exchange.phase, pending.parts) = (Phase::Noting, 1);
-                let request = ServiceRequest::NoteReceived(exchange.origin);
+                let request = ServiceRequest::Inbox(exchange.origin.inbox.0, InboxRequest::Receive(exchange.origin));
                 self.ask(request, Awaited::Part(id), driver);
             }
             (Phase::Taking, true) if !exchange.will_be_repeated && !pending.waiter.has_left(driver) => {
@@ -249,7 +249,7 @@ impl Router {
             self.requests.extend(publish.map(|id| (req, Awaited::Part(id))));
             driver.apply(Effect::Ask(
                 req,
-                ServiceRequest::Forget { range, origin: over.origin, in_doubt: over.in_doubt },
+                ServiceRequest::Inbox(range, InboxRequest::Forget { origin: over.origin, in_doubt: over.in_doubt }),
             ));
             parts += 1;
         }

@@ -20,7 +20,7 @@ use bifro_core::delivered::content_of;
 use bifro_core::ids::{RangeIdx, ReqId};
 use bifro_core::inquiry::{Groups, Inquiry};
 use bifro_core::message::MessageView;
-use bifro_core::ports::Given;
+use bifro_core::ports::{Given, InboxRequest};
 
 impl Router {
     /// Whether it is known which groups have a message. If not, an inquiry begins and counts its `requests`. It begins
@@ -50,7 +50,7 @@ impl Router {
         self.add_given(id, &given, driver);
         let mut parts = 0;
         for range in (0..driver.cluster().inbox_ranges).map(RangeIdx) {
-            self.ask(ServiceRequest::Inquire { range, origin: inquiry.origin }, Awaited::Part(id), driver);
+            self.ask(ServiceRequest::Inbox(range, InboxRequest::Inquire(inquiry.origin)), Awaited::Part(id), driver);
             parts += 1;
         }
         for node in self.live_nodes() {

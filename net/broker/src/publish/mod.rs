@@ -63,7 +63,6 @@ pub(super) use event::Event;
 pub(super) use internal::Principal;
 pub use message::PeerMessage;
 pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
-pub(super) use redelivery::HandedBack;
 
 use crate::process::settings::BrokerSettings;
 use bifro_core::delivered::Delivered;

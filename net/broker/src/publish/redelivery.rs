@@ -8,13 +8,12 @@ use super::outbox::{Destination, RETRY_INTERVAL};
 use super::pending::Ack;
 use super::routing::Publish;
 use super::{Driver, Router};
-use bifro_core::ids::{ReqId, TenantIdx};
+use bifro_core::ids::ReqId;
 use bifro_core::message::{Message, QoS};
 use bifro_core::origins::group_id;
-use bifro_core::ports::{GroupName, InternalState, StoredPublish};
+use bifro_core::ports::{HandedBack, InternalState};
 use bifro_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of messages on offer to one group.
@@ -25,16 +24,6 @@ const WINDOW_BYTES: usize = 2 << 20;
 const REFUSED_MAX: Duration = Duration::from_secs(30);
 /// From then on, stored messages are offered only this often. A group may be full for days.
 const REFUSED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A message that a member has left.
-#[derive(Debug)]
-pub(crate) struct HandedBack {
-    pub(crate) tenant: TenantIdx,
-    pub(crate) filter: Box<str>,
-    pub(crate) group: GroupName,
-    pub(crate) message: Arc<Message>,
-    pub(crate) stored: Option<StoredPublish>,
-}
 
 /// The messages for one group.
 #[derive(Debug, Default)]

@@ -20,7 +20,7 @@ use bifro_core::event::{Event as Report, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, Slot, TenantIdx};
 use bifro_core::inquiry::{Groups, Holder};
 use bifro_core::message::{Message, QoS};
-use bifro_core::ports::{Given, GroupMatch, GroupName, Matches, Origin, PortError, Receiver};
+use bifro_core::ports::{Given, GroupMatch, GroupName, InboxRequest, Insertion, Matches, Origin, PortError, Receiver};
 use bifro_core::round::{Round, Standing};
 use bifro_core::time::Instant;
 use std::num::NonZeroU64;
@@ -278,9 +278,16 @@ impl Router {
             return self.fail_offer(offer, PortError::QuotaExceeded.into(), driver);
         }
         self.add_offer_holder(&offer, Holder::Range(member.0), driver);
-        let (tenant, message, origin) = (offer.tenant, &offer.message.clone(), offer.origin.as_deref().copied());
-        let request = ServiceRequest::Offer { tenant, member, message, origin, worst: offer.round.offer_remotely() };
-        self.ask(request, Awaited::Member(offer), driver);
+        let (range, inbox, subscription) = member;
+        let insertion = Insertion {
+            range,
+            tenant: offer.tenant,
+            places: [(inbox, subscription)].into(),
+            message: offer.message.clone(),
+            origin: offer.origin.as_deref().copied(),
+            worst: Some(offer.round.offer_remotely()),
+        };
+        self.ask(ServiceRequest::Insert(insertion), Awaited::Member(offer), driver);
     }
 
     /// An inbox or another node has answered an offer.
@@ -344,7 +351,8 @@ impl Router {
                 if origin.is_numbered() {
                     self.add_offer_holder(&offer, Holder::Range(origin.inbox.0), driver);
                 }
-                let request = ServiceRequest::NoteGiven { origin, nonce: self.settings.nonce };
+                let request =
+                    ServiceRequest::Inbox(origin.inbox.0, InboxRequest::Give { origin, nonce: self.settings.nonce });
                 self.ask(request, Awaited::Given(place, offer), driver);
             }
             _ => self.deliver_to_member(place, &offer, driver),

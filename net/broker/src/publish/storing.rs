@@ -12,7 +12,7 @@ use bifro_core::event::{Event as Report, EventKind, Setting};
 use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::{Message, QoS};
-use bifro_core::ports::{Flush, Lead, Matches, PortError};
+use bifro_core::ports::{Flush, Insertion, Lead, Matches, PortError, RetainRequest, RetainWrite, RetainedMessage};
 use bifro_core::settings::Resource;
 use std::sync::Arc;
 
@@ -70,8 +70,9 @@ impl Router {
             } else {
                 self.recent_destinations.note_shard(publish.view.publisher, None, driver.now());
             }
-            driver
-                .apply(Effect::Ask(req, ServiceRequest::Insert { tenant, inboxes: (*range, places), message, origin }));
+            let (range, places, message) = (*range, places.clone(), message.clone());
+            let insertion = Insertion { range, tenant, places, message, origin, worst: None };
+            driver.apply(Effect::Ask(req, ServiceRequest::Insert(insertion)));
         }
     }
 
@@ -118,7 +119,8 @@ impl Router {
             self.handle_visible(place, driver);
         }
         let flush = if part.is_none() && message.qos() == QoS::AtMostOnce { Flush::Postponed } else { Flush::Awaited };
-        let request = ServiceRequest::Retain { tenant, client, message, flush, lost_at };
+        let retained = RetainedMessage { message: message.clone(), publisher: client.clone() };
+        let request = ServiceRequest::Retain(tenant, RetainRequest::Set(RetainWrite { retained, flush, lost_at }));
         self.ask(request, Awaited::Retain(retaining), driver);
     }
 

@@ -4,27 +4,17 @@ use crate::clients::Clients;
 use crate::hub::blobs;
 use crate::hub::port::{Awaited, Port};
 use bifro_core::ids::{ReqId, Slot};
-use bifro_core::ports::{RetainedMessage, RetainedRest};
+use bifro_core::ports::{RetainRequest, RetainedMessage, RetainedRest};
 use bifro_core::settings::Resource;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Token;
 
 /// Asks for the first page, or for the one behind `rest`.
-pub(crate) fn find(
-    clients: &Clients,
-    services: &mut Port,
-    slot: Slot,
-    token: Token,
-    filter: &str,
-    rest: Option<&RetainedRest>,
-) {
+pub(crate) fn find(clients: &Clients, services: &mut Port, slot: Slot, token: Token, request: RetainRequest) {
     let conn = clients.conns.get(slot).expect("a connection outlasts its effects");
     let tenant = clients.tenants.ctx(conn.session.tenant());
     let req = services.expect(Awaited::Retained(slot, token));
-    match rest {
-        None => services.ask().find(clients.now, req, tenant, filter),
-        Some(rest) => services.ask().find_more(clients.now, req, tenant, filter, rest),
-    }
+    services.ask().ask_retain(clients.now, req, tenant, request);
 }
 
 /// SUBACK is sent already, so only the end of its connection tells a client that it lacks retained messages.

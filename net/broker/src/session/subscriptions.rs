@@ -5,10 +5,10 @@ use crate::clients::Clients;
 use crate::clients::fanout::{LocalFilter, Route, Subscriber};
 use crate::hub::Hub;
 use crate::hub::port::{Awaited, Port};
-use crate::publish::{Event, HandedBack};
+use crate::publish::Event;
 use bifro_core::ids::{ReqId, Slot, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{GroupName, PortError, Receiver, SubOptions, Subscribed};
+use bifro_core::ports::{GroupName, HandedBack, InboxRequest, PortError, Receiver, SubOptions, Subscribed};
 use bifro_mqtt::session::Token;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,9 +30,12 @@ pub(crate) fn subscribe(clients: &mut Clients, services: &mut Port, slot: Slot, 
     if conn.session.is_persistent() {
         let req = services.expect(Awaited::InboxSubscribe(slot, subscription.token));
         let wants_retained = conn.session.wants_retained(subscription.token);
-        let (full, options) = (subscription.full, subscription.options);
-        services.with_inbox(clients, slot, |services, now, owner| {
-            services.subscribe(now, req, owner, &full, options, wants_retained)
+        let (filter, options) = (subscription.full, subscription.options);
+        services.ask_inbox(clients, slot, req, |owner| InboxRequest::Subscribe {
+            owner,
+            filter,
+            options,
+            wants_retained,
         });
         return;
     }
@@ -140,7 +143,7 @@ pub(crate) fn unsubscribe(
     let conn = clients.conns.get(slot).expect("a connection outlasts its effects");
     if conn.session.is_persistent() {
         let req = services.expect(Awaited::InboxUnsubscribe(slot, token));
-        services.with_inbox(clients, slot, |services, now, owner| services.unsubscribe(now, req, owner, full));
+        services.ask_inbox(clients, slot, req, |owner| InboxRequest::Unsubscribe { owner, filter: full.into() });
         return;
     }
     let place = match group {

@@ -3,7 +3,7 @@
 use super::nodes::Cluster;
 use super::*;
 use QoS::{AtLeastOnce, AtMostOnce};
-use bifro_core::ports::Completion;
+use bifro_core::ports::{Completion, DictAnswer};
 use bifro_core::timing::{ENDING_WAIT_MAX, FIFO_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
 use bifro_mqtt::packet::{Disconnect, Will};
 
@@ -152,7 +152,7 @@ fn a_client_that_is_taken_over_cannot_stay_by_sending_on() {
         node.publish(old, "t", b"before", Some(1));
         node.settle();
         let conn = node.brokers[0].hub.clients.conn_ref(node.peers[old].slot);
-        node.brokers[0].handle_completion(Completion::Kick { conn });
+        node.brokers[0].handle_completion(Completion::Dict(DictAnswer::Kick { conn }));
         node.settle();
         node.publish(old, "t", b"after", Some(2));
     });

@@ -3,7 +3,7 @@
 use super::*;
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::MessageView;
-use bifro_core::ports::Completion;
+use bifro_core::ports::{Completion, DuePublish};
 use bifro_core::tenant::DEFAULT_TENANT;
 
 fn two() -> Node {
@@ -154,7 +154,7 @@ fn recover_will(node: &mut Node) {
         credentials: Default::default(),
     });
     let will = MessageView::new("will", b"bye", QoS::AtLeastOnce, PublisherKey(0)).to_message();
-    node.brokers[0].handle_completion(Completion::WillDue { client, will, stored: None });
+    node.brokers[0].handle_completion(Completion::Due(DuePublish::Will { client, will, stored: None }));
     node.settle();
 }
 

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bifro_core::delayed::DelayedOutcome;
 use bifro_core::event::Event;
 use bifro_core::ids::{ConnRef, TenantIdx};
-use bifro_core::ports::{Attached, InboxAnswer, InternalPublish, PortError, Receiver};
+use bifro_core::ports::{Attached, DuePublish, InboxAnswer, PortError, Receiver};
 
 /// An effect of an [`InboxTable`](super::InboxTable), to be carried out in order.
 #[derive(Debug)]
@@ -104,7 +104,7 @@ pub enum InboxEffect {
         is_away: bool,
     },
     /// Publish a message, and then call [`InboxTable::finish_internal`](super::InboxTable::finish_internal).
-    Publish(InternalPublish),
+    Publish(DuePublish),
     /// Read records, and pass them to [`InboxTable::delayed_read`](super::InboxTable::delayed_read).
     ReadDelayed {
         /// Names the read within its table.

@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, TenantIdx};
 use bifro_core::message::QoS;
-use bifro_core::ports::{HandedBack, InternalKind, InternalPublish, OwnerRef, StoredPublish};
+use bifro_core::ports::{DuePublish, HandedBack, InternalKind, OwnerRef, StoredPublish};
 use bifro_core::time::Instant;
 
 impl InboxTable {
@@ -126,7 +126,7 @@ impl Inbox {
                 let (filter, message) = (route.filter.clone(), message.message.clone());
                 let Some(group) = route.group.clone() else { continue };
                 let handed_back = HandedBack { tenant, filter, group, message, stored: Some(stored) };
-                effects.push(InboxEffect::Publish(InternalPublish::HandBack(Box::new(handed_back))));
+                effects.push(InboxEffect::Publish(DuePublish::HandBack(Box::new(handed_back))));
             }
             let is_qos2 = queued.qos == QoS::ExactlyOnce;
             self.queue.hand_out(seq, Stage::Pushed);

@@ -26,7 +26,7 @@ use bifro_core::ids::{ConnRef, InboxSeq, RangeIdx, Slot, TenantIdx, publisher_ke
 use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::pace::Pace;
 use bifro_core::ports::{
-    AttachTerms, Attached, ConnectionId, DetachState, InboxAnswer, InternalPublish, OwnerRef, PortError, Receiver,
+    AttachTerms, Attached, ConnectionId, DetachState, DuePublish, InboxAnswer, OwnerRef, PortError, Receiver,
     SubOptions, Subscribed,
 };
 use bifro_core::settings::TenantSettings;
@@ -165,7 +165,7 @@ impl InboxTable {
             let detail = "no more persistent sessions: the tenant's quota is used up";
             effects.push(InboxEffect::Event(Event::of(EventKind::OutOfTenantResource, Some(client), detail)));
             effects.extend(
-                will.map(|(client, will)| InboxEffect::Publish(InternalPublish::Will { client, will, stored: None })),
+                will.map(|(client, will)| InboxEffect::Publish(DuePublish::Will { client, will, stored: None })),
             );
             effects.push(InboxEffect::Answer(to, InboxAnswer::Attached(Err(PortError::QuotaExceeded))));
             return;
@@ -346,7 +346,7 @@ impl InboxTable {
             None => {
                 let (client, will) = (client.clone(), state.will.filter(|_| !self.accounts.is_durable()));
                 effects.extend(
-                    will.map(|(_, will)| InboxEffect::Publish(InternalPublish::Will { client, will, stored: None })),
+                    will.map(|(_, will)| InboxEffect::Publish(DuePublish::Will { client, will, stored: None })),
                 );
             }
         }

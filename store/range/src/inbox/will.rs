@@ -16,9 +16,7 @@ use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::ids::Slot;
 use bifro_core::message::Message;
-use bifro_core::ports::{
-    ConnectionId, InboxAnswer, InternalKind, InternalPublish, InternalState, PortError, StoredPublish,
-};
+use bifro_core::ports::{ConnectionId, DuePublish, InboxAnswer, InternalKind, InternalState, PortError, StoredPublish};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{ENDING_WAIT_MAX, PRESENCE_WAIT_MAX};
@@ -228,7 +226,7 @@ impl Inbox {
         let Presence::Detached { will, .. } = &mut self.presence else { unreachable!("it owes a farewell") };
         if !stored.is_durable {
             return effects.extend(
-                will.take().map(|(_, will)| InboxEffect::Publish(InternalPublish::Will { client, will, stored: None })),
+                will.take().map(|(_, will)| InboxEffect::Publish(DuePublish::Will { client, will, stored: None })),
             );
         }
         let lost_at = self.activity.absence.is_lost.then_some(self.left_at);
@@ -236,11 +234,11 @@ impl Inbox {
         (farewell.is_sending, farewell.is_begun) = (true, farewell.lost.is_none());
         match (farewell.lost.as_deref(), will) {
             (Some(&connection), _) => {
-                effects.push(InboxEffect::Publish(InternalPublish::Loss { client, connection, stored }))
+                effects.push(InboxEffect::Publish(DuePublish::Loss { client, connection, stored }))
             }
             (None, Some((_, will))) => {
                 let stored = StoredPublish { lost_at, ..stored };
-                effects.push(InboxEffect::Publish(InternalPublish::Will {
+                effects.push(InboxEffect::Publish(DuePublish::Will {
                     client,
                     will: will.clone(),
                     stored: Some(stored),

@@ -10,7 +10,6 @@
 
 mod registrations;
 
-use super::completions;
 use super::context::Context;
 use super::leases::SyncState;
 use super::links::Peer;
@@ -19,7 +18,7 @@ use crate::small::SmallSet;
 use bifro_core::admin::{ConnectionPlace, SessionKey};
 use bifro_core::client::{Client, split_id};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
-use bifro_core::ports::{DictAnswer, Via};
+use bifro_core::ports::{Completion, DictAnswer, Via};
 use bifro_core::settings::SessionOwner;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -213,7 +212,7 @@ impl DictService {
             DictAnswer::Registered { req, .. } => self.mark_registered(slot, req),
             DictAnswer::Kick { .. } => self.mark_kicked(slot),
         }
-        cx.out.complete(completions::dict(answer));
+        cx.out.complete(Completion::Dict(answer));
     }
 
     pub(crate) fn handle_pause(&mut self, now: Instant) {

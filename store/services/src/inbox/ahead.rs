@@ -3,13 +3,14 @@
 //! A write also proves that this node still leads the range. A deposed leader could otherwise serve the old connection
 //! of a session that has a new one elsewhere. So nothing goes ahead without Raft's leader lease.
 
-use super::{InboxService, Insertion};
+use super::InboxService;
 use crate::context::Context;
 use crate::dist::DistService;
 use crate::mutation::Mutation;
 use crate::ranges::inbox_id;
 use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
 use bifro_core::message::QoS;
+use bifro_core::ports::Insertion;
 use bifro_core::time::Instant;
 use bifro_core::timing::ELECTION_TIMEOUT;
 use bifro_range::ReplyTo;

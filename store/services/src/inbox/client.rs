@@ -19,7 +19,6 @@
 //! node has returned.
 
 use super::{Caller, LeaderAnswer, LeaderRequest};
-use crate::completions;
 use crate::context::Context;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::ports::{Asker, Completion, InboxAnswer, InboxRequest, PortError};
@@ -95,6 +94,11 @@ impl InboxClient {
     }
 
     pub(super) fn ask(&mut self, cx: &mut Context, now: Instant, req: ReqId, range: RangeIdx, request: InboxRequest) {
+        if let InboxRequest::Reattach { conn, .. } = request
+            && !self.begin_reattach(conn.slot)
+        {
+            return;
+        }
         let leader = self.leader(range);
         if leader.is_none() {
             let has_given_up = self
@@ -162,7 +166,7 @@ impl InboxClient {
     }
 
     /// Returns whether a reattach is to be sent. If the leader has gone meanwhile, the driver is asked again later.
-    pub(super) fn begin_reattach(&mut self, conn: Slot) -> bool {
+    fn begin_reattach(&mut self, conn: Slot) -> bool {
         let Some(&(range, Attachment::Moved)) = self.attachments.get(&conn) else { return false };
         let is_led = self.leader(range).is_some();
         self.attachments.insert(conn, (range, if is_led { Attachment::Reattaching } else { Attachment::Orphaned }));
@@ -260,7 +264,7 @@ impl InboxClient {
         );
         for slot in due.iter().flat_map(|range| std::mem::take(&mut self.attached[range.index()])) {
             self.attachments.remove(&slot);
-            cx.out.complete(completions::inbox(cx.layout, Asker::Owner(slot), InboxAnswer::Lost));
+            cx.out.complete(Completion::Inbox(Asker::Owner(slot), InboxAnswer::Lost));
         }
         self.pending.retain(|&req, (range, request)| {
             let is_refused = due.contains(range) && is_connect(request);
@@ -308,13 +312,9 @@ const fn waits_for_transfer(request: &InboxRequest) -> bool {
 }
 
 fn refuse_connect(cx: &mut Context, req: ReqId) {
-    cx.out.complete(completions::inbox(
-        cx.layout,
-        Asker::Request(req),
-        InboxAnswer::Attached(Err(PortError::Unavailable)),
-    ));
+    cx.out.complete(Completion::Inbox(Asker::Request(req), InboxAnswer::Attached(Err(PortError::Unavailable))));
 }
 
 fn refuse_step(cx: &mut Context, req: ReqId) {
-    cx.out.complete(completions::inbox(cx.layout, Asker::Request(req), InboxAnswer::Done(Err(PortError::Unavailable))));
+    cx.out.complete(Completion::Inbox(Asker::Request(req), InboxAnswer::Done(Err(PortError::Unavailable))));
 }

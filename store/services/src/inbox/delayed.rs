@@ -1,7 +1,7 @@
 //! The delayed messages of the ranges that this shard serves: their arrival, their reads, and operators' commands.
 
+use super::InboxService;
 use super::insertion::refuse_for_space;
-use super::{InboxService, Insertion};
 use crate::context::Context;
 use crate::dist::DistService;
 use crate::ranges::inbox_id;
@@ -9,7 +9,7 @@ use crate::small::extract;
 use bifro_core::admin::Reply;
 use bifro_core::delayed::{DelayedOp, DelayedOutcome, ServedSchedules};
 use bifro_core::ids::RangeIdx;
-use bifro_core::ports::PortError;
+use bifro_core::ports::{Insertion, PortError};
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;

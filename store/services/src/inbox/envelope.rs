@@ -1,13 +1,12 @@
 //! How requests and answers of the inbox are addressed, between shards and between nodes.
 
-use super::Insertion;
 use super::backlogs::PageId;
 use crate::blobs;
 use crate::context::Context;
 use crate::links::Peer;
 use crate::wire::{Remote, is_filter};
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId};
-use bifro_core::ports::{Asker, InboxAnswer, InboxRequest, InsertAnswer, OpenLookup, Via};
+use bifro_core::ports::{Asker, InboxAnswer, InboxRequest, InsertAnswer, Insertion, OpenLookup, Via};
 use bifro_core::time::Instant;
 use bifro_core::wire;
 use bifro_range::ReplyTo;
@@ -30,7 +29,7 @@ pub enum Envelope {
     /// The receipt, for the shard of the range.
     PageReceived(PageId),
     /// Stores a message.
-    Insert(Insertion),
+    Insert(ReqId, Insertion),
     /// For the driver that has inserted a message.
     InsertAnswer(InsertAnswer),
 }

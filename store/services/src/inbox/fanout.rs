@@ -9,11 +9,11 @@
 //!
 //! Any other insertion goes ahead, unless its publisher has one waiting for the same range.
 
-use super::{Envelope, Insertion};
+use super::Envelope;
 use crate::context::Context;
 use crate::ranges::inbox_id;
 use bifro_core::ids::{PublisherKey, RangeIdx, ReqId, ShardId};
-use bifro_core::ports::InsertAnswer;
+use bifro_core::ports::{InsertAnswer, Insertion};
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::inbox::queued_bytes;
@@ -205,7 +205,7 @@ mod tests {
         let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey(publisher));
         let view = MessageView::new("t", payload, qos, publisher);
         let (range, places, message) = (RangeIdx(range), vec![(SLOT, 0); sessions].into(), view.to_message());
-        Insertion { req: ReqId(0), range, tenant: TenantIdx(0), places, message, origin: None, worst: None }
+        Insertion { range, tenant: TenantIdx(0), places, message, origin: None, worst: None }
     }
 
     const fn to(req: u64) -> ReplyTo {

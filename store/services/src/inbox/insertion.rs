@@ -5,47 +5,31 @@
 
 use super::fanout::sessions_of;
 use super::{Envelope, InboxService};
-use crate::completions;
 use crate::context::Context;
 use crate::dist::DistService;
 use crate::mutation::Mutation;
 use bifro_core::delayed::ENVELOPE_PREFIX;
 use bifro_core::event::{Event, EventKind, Setting};
-use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, TenantIdx};
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
 use bifro_core::message::{Message, QoS};
 use bifro_core::plugin::{Action, Remnant};
-use bifro_core::ports::{InboxPlaces, InsertAnswer, Origin, PortError};
+use bifro_core::ports::{Completion, InboxPlaces, InsertAnswer, Insertion, Origin, PortError};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::inbox::InboxEffect;
 use bifro_range::record::DelayEnvelope;
-use std::sync::Arc;
-
-/// One message for some inboxes of one range.
-#[derive(Debug)]
-pub struct Insertion {
-    pub(crate) req: ReqId,
-    pub(crate) range: RangeIdx,
-    pub(crate) tenant: TenantIdx,
-    pub(crate) places: InboxPlaces,
-    pub(crate) message: Arc<Message>,
-    /// Identifies a QoS 2 publish, so that a repetition is recognised.
-    pub(crate) origin: Option<Origin>,
-    /// Set for a member of a shared group. It declines if its standing is worse than this.
-    pub(crate) worst: Option<Standing>,
-}
 
 impl InboxService {
     /// Hands a message to its range, if this node is the announced leader.
     #[inline]
-    pub(crate) fn insert(&self, cx: &mut Context, insertion: Insertion) {
-        let Insertion { req, range, .. } = insertion;
+    pub(crate) fn insert(&self, cx: &mut Context, req: ReqId, insertion: Insertion) {
+        let range = insertion.range;
         if self.client.as_ref().is_none_or(|client| client.leader(range).is_some_and(|it| it.node == NodeIdx::HERE)) {
-            cx.out.send_to_range(range, Envelope::Insert(insertion));
+            cx.out.send_to_range(range, Envelope::Insert(req, insertion));
         } else {
             // This node knows of its successor, and has not told the sender yet.
-            cx.out.complete(completions::insert(InsertAnswer::Inserted { req, result: Err(PortError::Unavailable) }));
+            cx.out.complete(Completion::Insert(InsertAnswer::Inserted { req, result: Err(PortError::Unavailable) }));
         }
     }
 

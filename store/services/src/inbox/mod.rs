@@ -27,10 +27,8 @@ mod resumption;
 pub(crate) use backlogs::PageId;
 pub(crate) use client::Leader;
 pub(crate) use envelope::{Caller, Envelope, LeaderAnswer, LeaderRequest};
-pub(crate) use insertion::Insertion;
 pub(crate) use resumption::{resumption_of, resumption_req};
 
-use super::completions;
 use super::context::{Context, Layout};
 use super::dist::DistService;
 use super::links::Peer;
@@ -40,7 +38,7 @@ use super::retain::Summaries;
 use super::wire::Remote;
 use bifro_core::delayed::ClockLead;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
-use bifro_core::ports::{Asker, DetachState, InHand, InboxAnswer, InboxOwner, InboxRequest};
+use bifro_core::ports::{Asker, Completion, DetachState, InboxAnswer, InboxOwner, InboxRequest};
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::inbox::{Allowance, InboxEffect, InboxTable, Retired, SendWindow};
@@ -119,14 +117,9 @@ impl InboxService {
     pub(crate) fn ask(&mut self, cx: &mut Context, now: Instant, req: ReqId, range: RangeIdx, request: InboxRequest) {
         match &mut self.client {
             Some(client) => client.ask(cx, now, req, range, request),
+            // Without replication, the leader never changes.
+            None if matches!(request, InboxRequest::Reattach { .. }) => {}
             None => cx.out.send_to_range(range, Envelope::Request { range, req, request }),
-        }
-    }
-
-    pub(crate) fn reattach(&mut self, cx: &mut Context, now: Instant, owner: InboxOwner<'_>, in_hand: InHand) {
-        if self.client.as_mut().is_some_and(|client| client.begin_reattach(owner.conn.slot)) {
-            let request = InboxRequest::Reattach { conn: owner.conn, owner: owner.claim(), in_hand };
-            self.ask(cx, now, ReqId::NONE, owner.inbox.0, request);
         }
     }
 
@@ -220,8 +213,8 @@ impl InboxService {
             Envelope::PagePushed(page) => self.page_pushed(cx, now, page),
             Envelope::PageSent { to, page } => cx.send_remote(to.via(), None, &Remote::PageSent(page)),
             Envelope::PageReceived(page) => self.page_received(cx, now, page),
-            Envelope::Insert(insertion) => self.admit(cx, now, dist, sender.reply_to(insertion.req), insertion),
-            Envelope::InsertAnswer(answer) => cx.out.complete(completions::insert(answer)),
+            Envelope::Insert(req, insertion) => self.admit(cx, now, dist, sender.reply_to(req), insertion),
+            Envelope::InsertAnswer(answer) => cx.out.complete(Completion::Insert(answer)),
         }
     }
 
@@ -274,7 +267,7 @@ impl InboxService {
         {
             self.continue_resumption(cx, token);
         } else {
-            cx.out.complete(completions::inbox(cx.layout, asker, answer));
+            cx.out.complete(Completion::Inbox(asker, answer));
         }
     }
 

@@ -5,7 +5,6 @@ use super::delayed::{self, DELAYED};
 use super::insertion::{refuse_unled, send_caught_up, send_inserted};
 use super::partitions::{PARTITION, read_chunks};
 use super::{Caller, Envelope, InboxService};
-use crate::completions;
 use crate::context::Context;
 use crate::dist::{DistService, Requester, Route};
 use crate::mutation::Mutation;
@@ -13,7 +12,7 @@ use crate::ranges::{Machine, inbox_id};
 use bifro_core::admin::FillingSession;
 use bifro_core::ids::{RangeIdx, RangeKind};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{Asker, Completion, InboxAnswer, InsertAnswer, InternalPublish, Receiver};
+use bifro_core::ports::{Asker, Completion, DuePublish, InboxAnswer, InsertAnswer, Receiver};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_range::changes::Changes;
@@ -409,10 +408,10 @@ impl InboxService {
             InboxEffect::ReadDelayed { schedule, spans, limit } => delayed::read(cx, range, schedule, spans, limit),
             InboxEffect::DelayedDone { token, outcome } => self.delayed.answer(token, outcome),
             InboxEffect::Publish(publish) => {
-                if let InternalPublish::HandBack(message) = &publish {
+                if let DuePublish::HandBack(message) = &publish {
                     *cx.handed_back.entry(message.tenant).or_default() += 1;
                 }
-                cx.out.complete(completions::publish(publish));
+                cx.out.complete(Completion::Due(publish));
             }
             InboxEffect::Event(event) => cx.out.complete(Completion::Event(event)),
         }

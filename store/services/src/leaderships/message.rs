@@ -7,7 +7,7 @@ use bifro_core::wire;
 use bifro_store::host::Frame;
 
 wire!(
-    /// What the leader of a range tells all shards of its node. Each passes it on to the peers whose links arrive there.
+    /// What the leader of a range tells all shards of its node. Each passes it on to its peers.
     #[derive(Clone, Copy, Debug)]
     pub enum Announcement {
         /// The node leads the range. A peer answers `Follows`.

@@ -4,7 +4,6 @@
 //! nodes choose different ones. If the link ends before the answer, the next retain node is asked. A search then starts
 //! over, and a message is set again, as a publisher without an answer would do. Results come in chunks, one at a time.
 
-use crate::completions;
 use crate::context::Context;
 use crate::wire::Remote;
 use bifro_core::event::{Event, EventKind};
@@ -100,7 +99,7 @@ impl Lookups {
                     }
                 }
             };
-            cx.out.complete(completions::retain(req, answer));
+            cx.out.complete(Completion::Retain(req, answer));
         }
     }
 
@@ -125,7 +124,7 @@ impl Lookups {
             messages.splice(..0, lookup.found.drain(..));
         }
         self.sent.remove(&req);
-        cx.out.complete(completions::retain(req, answer));
+        cx.out.complete(Completion::Retain(req, answer));
     }
 
     fn sent_to(&mut self, node: NodeIdx, req: ReqId) -> Option<&mut Lookup> {

@@ -32,7 +32,6 @@ pub(crate) use message::{ReplicaAnswer, ReplicaRequest, RetainMessage};
 pub(crate) use summary::Summaries;
 
 use super::blobs::{self, Need, Waiter};
-use super::completions;
 use super::context::{Context, Layout};
 use super::ranges::RangeSet;
 use super::wire::Remote;
@@ -41,7 +40,7 @@ use anti_entropy::Comparison;
 use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
-use bifro_core::ports::{Flush, RetainAnswer, RetainRequest, RetainWrite};
+use bifro_core::ports::{Completion, Flush, RetainAnswer, RetainRequest, RetainWrite};
 use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -261,7 +260,7 @@ impl RetainService {
     fn reply(&mut self, cx: &mut Context, now: Instant, req: ReqId, answer: RetainAnswer) {
         match remote_request_of(req) {
             Some(key) => self.requests.answer(cx, now, key, answer),
-            None => cx.out.complete(completions::retain(req, answer)),
+            None => cx.out.complete(Completion::Retain(req, answer)),
         }
     }
 

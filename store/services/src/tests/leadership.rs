@@ -80,7 +80,8 @@ impl Alone {
     /// Hands over a message for so many sessions that the next one has to wait.
     fn broadcast(&mut self, req: u64, origin: Option<Origin>) {
         let (places, message) = (vec![(slot(0), 0); 10_000].into(), message("all", "x", QoS::AtLeastOnce));
-        self.services.insert(self.now, ReqId(req), TENANT, (RangeIdx(0), &places), &message, origin);
+        let insertion = Insertion { range: RangeIdx(0), tenant: TENANT, places, message, origin, worst: None };
+        self.services.insert(self.now, ReqId(req), insertion);
     }
 
     /// Lets time pass, and counts the reports of broadcasts that go to the other node.
@@ -107,14 +108,19 @@ fn subscribed() -> Alone {
     let tenant = alone.tenant.clone();
     alone.services.attach(alone.now, ReqId(1), conn, &client, &tenant, AttachTerms::default());
     let attached = alone.run_until_idle().into_iter().find_map(|completion| match completion {
-        Completion::Attached { result: Ok(attached), .. } => Some(attached),
+        Completion::Inbox(_, InboxAnswer::Attached(Ok(attached))) => Some(attached),
         _ => None,
     });
     let attached = attached.expect("this node leads");
     let inbox = attached.inbox.expect("it is attached");
     let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
-    alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1, false);
-    let is_answer = |completion: &_| matches!(completion, Completion::InboxSubscribed { result: Ok(answer), .. } if !answer.existed);
+    alone.services.ask_inbox(
+        alone.now,
+        ReqId(2),
+        owner.inbox.0,
+        InboxRequest::Subscribe { owner: owner.claim(), filter: "a".into(), options: QOS1, wants_retained: false },
+    );
+    let is_answer = |completion: &_| matches!(completion, Completion::Inbox(_, InboxAnswer::Subscribed(Ok(answer))) if !answer.existed);
     assert!(alone.run_until_idle().iter().any(is_answer));
     alone
 }
@@ -162,12 +168,22 @@ fn a_broadcast_of_qos_2_waits_its_turn_and_is_refused_if_it_was_given_up_long_be
     let origin = |inbox| Origin::new((RangeIdx(0), slot(inbox)), 1, 1, 1);
     alone.broadcast(1, None);
     alone.broadcast(2, Some(origin(1)));
-    alone.services.forget(alone.now, ReqId(3), RangeIdx(0), origin(1), true);
+    alone.services.ask_inbox(
+        alone.now,
+        ReqId(3),
+        RangeIdx(0),
+        InboxRequest::Forget { origin: origin(1), in_doubt: true },
+    );
     // Another publish is forgotten when that fence would be over.
     alone.now = alone.now + ORIGINS_FENCED_FOR;
-    alone.services.forget(alone.now, ReqId(4), RangeIdx(0), origin(2), false);
+    alone.services.ask_inbox(
+        alone.now,
+        ReqId(4),
+        RangeIdx(0),
+        InboxRequest::Forget { origin: origin(2), in_doubt: false },
+    );
     let inserted = |completion| match completion {
-        Completion::Inserted { req, result } => Some((req.0, result)),
+        Completion::Insert(InsertAnswer::Inserted { req, result }) => Some((req.0, result)),
         _ => None,
     };
     assert_eq!(alone.run_until_idle().into_iter().filter_map(inserted).collect::<Vec<_>>(), [(1, Ok(()))]);

@@ -15,7 +15,10 @@ use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message as Published, MessageView, QoS};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{AttachTerms, Completion, Matches, Out, RemoteSend, SubOptions, Via};
+use bifro_core::ports::{
+    Asker, AttachTerms, Completion, DictAnswer, DuePublish, InboxAnswer, InboxRequest, InsertAnswer, Insertion,
+    Matches, Out, RemoteSend, RetainAnswer, RetainRequest, SubOptions, Via,
+};
 use bifro_core::rng::Prng;
 use bifro_core::settings::{Quota, QuotaLimits, Resource, TenantSettings};
 use bifro_core::tenant::TenantCtx;

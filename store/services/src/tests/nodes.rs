@@ -326,12 +326,12 @@ fn added(req: ReqId) -> impl Fn(&Completion) -> bool {
 }
 
 fn registered(req: ReqId) -> impl Fn(&Completion) -> bool {
-    move |completion| matches!(completion, Completion::Registered { req: of } if *of == req)
+    move |completion| matches!(completion, Completion::Dict(DictAnswer::Registered { req: of, .. }) if *of == req)
 }
 
 fn kicked(completions: &[Completion]) -> Vec<u32> {
     let kicked = completions.iter().filter_map(|completion| match completion {
-        Completion::Kick { conn } => Some(conn.slot.index),
+        Completion::Dict(DictAnswer::Kick { conn }) => Some(conn.slot.index),
         _ => None,
     });
     kicked.collect()

@@ -7,7 +7,9 @@ use bifro_mqtt::topic::filter_matches;
 fn set(sim: &mut Sim, shard: ShardId, topic: &str, payload: &str) {
     let req = sim.req();
     let (message, publisher) = (message(topic, payload, QoS::AtLeastOnce), client("p"));
-    sim.call(shard, |services, now, tenant| services.set(now, req, tenant, &publisher, &message));
+    sim.call(shard, |services, now, tenant| {
+        services.ask_retain(now, req, tenant, RetainRequest::set(&publisher, &message))
+    });
 }
 
 /// What a filter finds, asked on `shard`, as `topic=payload`.
@@ -15,11 +17,11 @@ fn find(sim: &mut Sim, shard: ShardId, filter: &str) -> Vec<String> {
     sim.run_until_idle();
     sim.take_completed();
     let req = sim.req();
-    sim.call(shard, |services, now, tenant| services.find(now, req, tenant, filter));
+    sim.call(shard, |services, now, tenant| services.ask_retain(now, req, tenant, RetainRequest::find(filter)));
     sim.run_until_idle();
     let completed = sim.take_completed();
     let found = completed.into_iter().find_map(|(_, completion)| match completion {
-        Completion::Retained { req: answered, messages, .. } if answered == req => Some(messages),
+        Completion::Retain(answered, RetainAnswer::Found { messages, .. }) if answered == req => Some(messages),
         _ => None,
     });
     let line = |m: &Published| format!("{}={}", m.topic(), text(m));
@@ -95,12 +97,12 @@ fn searches_beyond_what_a_turn_has_time_for_are_answered_later() {
     sim.take_completed();
     for _ in 0..5_000 {
         let req = sim.req();
-        sim.call(ShardId(0), |services, now, tenant| services.find(now, req, tenant, "a/+"));
+        sim.call(ShardId(0), |services, now, tenant| services.ask_retain(now, req, tenant, RetainRequest::find("a/+")));
     }
     sim.run_until_idle();
     assert!(sim.completed.len() < 5_000, "some wait for the next turns");
     sim.advance(0);
-    let found = |(_, completion): &(ShardId, Completion)| matches!(completion, Completion::Retained { messages, .. } if messages.len() == 1);
+    let found = |(_, completion): &(ShardId, Completion)| matches!(completion, Completion::Retain(_, RetainAnswer::Found { messages, .. }) if messages.len() == 1);
     assert_eq!(sim.take_completed().iter().filter(|completed| found(completed)).count(), 5_000);
 }
 
@@ -178,10 +180,12 @@ fn a_few_large_messages_of_many_ranges_come_in_pages() {
     sim.run_until_idle();
     sim.take_completed();
     let req = sim.req();
-    sim.call(ShardId(1), |services, now, tenant| services.find(now, req, tenant, "t/#"));
+    sim.call(ShardId(1), |services, now, tenant| services.ask_retain(now, req, tenant, RetainRequest::find("t/#")));
     // Each range that has no match costs a turn.
     (0..256).for_each(|_| sim.advance(0));
-    let [(_, Completion::Retained { messages, rest, .. })] = &sim.take_completed()[..] else { panic!("one page") };
+    let [(_, Completion::Retain(_, RetainAnswer::Found { messages, rest }))] = &sim.take_completed()[..] else {
+        panic!("one page")
+    };
     assert!((1..10).contains(&messages.len()) && rest.is_some(), "{} messages", messages.len());
 }
 
@@ -194,7 +198,7 @@ fn quotas_hold_over_all_shards() {
     }
     sim.run_until_idle();
     let refused = |(_, completion): &&(ShardId, Completion)| {
-        matches!(completion, Completion::RetainSet { result: Err(PortError::QuotaExceeded), .. })
+        matches!(completion, Completion::Retain(_, RetainAnswer::Set(Err(PortError::QuotaExceeded))))
     };
     assert_eq!(sim.take_completed().iter().filter(refused).count(), 20);
     assert_eq!(find(&mut sim, ShardId(0), "#").len(), 10);

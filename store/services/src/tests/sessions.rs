@@ -104,7 +104,9 @@ impl World {
         let some = self.sim.pick(self.devices[index].unacknowledged.len() + 1);
         let done: Vec<InboxSeq> = self.devices[index].unacknowledged.drain(..some).collect();
         let owner = self.devices[index].owner(conn);
-        self.sim.call(conn.shard, |services, now, _| services.commit(now, owner, done));
+        self.sim.call(conn.shard, |services, now, _| {
+            services.ask_inbox(now, ReqId::NONE, owner.inbox.0, InboxRequest::Commit { owner: owner.claim(), done })
+        });
     }
 
     fn disconnect(&mut self, index: usize, expiry_s: u32) {
@@ -141,8 +143,20 @@ impl World {
     fn insert(&mut self, shard: ShardId, index: usize, message: &Arc<Published>, to: RangeIdx, places: &InboxPlaces) {
         let req = self.sim.req();
         self.inserting.insert(req, (index, text(message)));
-        self.sim
-            .call(shard, |services, now, tenant| services.insert(now, req, tenant.idx, (to, places), message, None));
+        self.sim.call(shard, |services, now, tenant| {
+            services.insert(
+                now,
+                req,
+                Insertion {
+                    range: to,
+                    tenant: tenant.idx,
+                    places: places.clone(),
+                    message: message.clone(),
+                    origin: None,
+                    worst: None,
+                },
+            )
+        });
     }
 
     fn handle_attached(&mut self, index: usize, attached: Attached) {
@@ -158,14 +172,26 @@ impl World {
         if !device.subscribed {
             let (req, topic) = (self.ask(index), self.devices[index].topic);
             let owner = self.devices[index].owner(conn);
-            self.sim.call(conn.shard, |services, now, _| services.subscribe(now, req, owner, topic, QOS1, false));
+            self.sim.call(conn.shard, |services, now, _| {
+                services.ask_inbox(
+                    now,
+                    req,
+                    owner.inbox.0,
+                    InboxRequest::Subscribe {
+                        owner: owner.claim(),
+                        filter: topic.into(),
+                        options: QOS1,
+                        wants_retained: false,
+                    },
+                )
+            });
         }
     }
 
     fn listen(&mut self) {
         while let Some((shard, completion)) = self.sim.completed.pop_front() {
             match completion {
-                Completion::Registered { req } => {
+                Completion::Dict(DictAnswer::Registered { req, .. }) => {
                     let index = self.asked.remove(&req).expect("asked");
                     let Phase::Registering(conn) = self.devices[index].phase else { panic!("not registering") };
                     self.devices[index].phase = Phase::Attaching(conn);
@@ -174,31 +200,32 @@ impl World {
                         services.attach(now, req, conn, &client, tenant, AttachTerms::default());
                     });
                 }
-                Completion::Attached { req, result } => {
+                Completion::Inbox(Asker::Request(req), InboxAnswer::Attached(result)) => {
                     let index = self.asked.remove(&req).expect("asked");
                     self.handle_attached(index, *result.expect("no quota"));
                 }
-                Completion::InboxSubscribed { req, result } => {
+                Completion::Inbox(Asker::Request(req), InboxAnswer::Subscribed(result)) => {
                     let index = self.asked.remove(&req).expect("asked");
                     self.devices[index].subscribed = result.is_ok();
                 }
-                Completion::InboxPush { conn, messages } => {
+                Completion::Inbox(Asker::Owner(slot), InboxAnswer::Push(messages)) => {
+                    let conn = ConnRef { node: NodeIdx::HERE, shard, slot };
                     let live = |device: &&mut Device| device.phase == Phase::Live(conn);
                     if let Some(device) = self.devices.iter_mut().find(live) {
                         messages.iter().for_each(|message| device.receive(message));
                     }
                 }
-                Completion::Detached { req } => {
+                Completion::Inbox(Asker::Request(req), InboxAnswer::Detached) => {
                     let index = self.asked.remove(&req).expect("asked");
                     self.devices[index].phase = Phase::Away;
                 }
-                Completion::Inserted { req, result } => {
+                Completion::Insert(InsertAnswer::Inserted { req, result }) => {
                     let (index, payload) = self.inserting.remove(&req).expect("asked");
                     result.expect("no quota");
                     self.accepted[index].insert(payload);
                 }
                 // A kicked connection that has unregistered meanwhile is gone already.
-                Completion::Event(_) | Completion::Kick { .. } => {}
+                Completion::Event(_) | Completion::Dict(DictAnswer::Kick { .. }) => {}
                 other => panic!("nobody asked for {other:?}"),
             }
         }
@@ -321,13 +348,19 @@ fn a_takeover_finds_the_session_as_the_old_connection_left_it() {
         world.sim.call(shard, |services, now, tenant| services.register(now, req, new, &client, tenant));
         world.sim.run_until_idle();
         let completed = world.sim.take_completed();
-        assert!(matches!(completed[..], [(_, Completion::Kick { conn })] if conn == old), "{completed:?}");
+        assert!(
+            matches!(completed[..], [(_, Completion::Dict(DictAnswer::Kick { conn }))] if conn == old),
+            "{completed:?}"
+        );
         world.disconnect(0, 3_600);
         world.devices[0].phase = Phase::Registering(new);
         world.asked.retain(|_, device| *device != 0);
         world.asked.insert(req, 0);
         loop {
-            world.sim.completed.retain(|(_, completion)| !matches!(completion, Completion::Detached { .. }));
+            world
+                .sim
+                .completed
+                .retain(|(_, completion)| !matches!(completion, Completion::Inbox(_, InboxAnswer::Detached)));
             world.listen();
             if !world.sim.step() {
                 break;

@@ -32,35 +32,72 @@ fn every_request_is_completed_within_its_call() {
     let published = message("a/b", "m", QoS::AtLeastOnce);
 
     let completed = one.done(|s, now, req, client, tenant| s.register(now, req, here, client, tenant));
-    assert!(matches!(completed, Completion::Registered { .. }));
+    assert!(matches!(completed, Completion::Dict(DictAnswer::Registered { .. })));
     let completed =
         one.done(|s, now, req, client, tenant| s.attach(now, req, here, client, tenant, AttachTerms::default()));
-    let Completion::Attached { result: Ok(attached), .. } = completed else { panic!("{completed:?}") };
+    let Completion::Inbox(_, InboxAnswer::Attached(Ok(attached))) = completed else { panic!("{completed:?}") };
     let inbox = attached.inbox.expect("a place");
     let client = one.client.clone();
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
-    let completed = one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a/#", QOS1, false));
-    assert!(matches!(completed, Completion::InboxSubscribed { result: Ok(answer), .. } if !answer.existed));
+    let completed = one.done(|s, now, req, _, _| {
+        s.ask_inbox(
+            now,
+            req,
+            owner.inbox.0,
+            InboxRequest::Subscribe {
+                owner: owner.claim(),
+                filter: "a/#".into(),
+                options: QOS1,
+                wants_retained: false,
+            },
+        )
+    });
+    assert!(matches!(completed, Completion::Inbox(_, InboxAnswer::Subscribed(Ok(answer))) if !answer.existed));
     let completed = one.done(|s, now, req, _, tenant| s.add_route(now, req, tenant, "+/b", Some(&group), listener));
     assert!(matches!(completed, Completion::RouteAdded { result: Ok(()), .. }));
     let matches = one.sim.matches(ShardId(0), "a/b");
     assert_eq!((matches.inboxes.len(), matches.groups[0].members.len()), (1, 1));
-    let completed = one.done(|s, now, req, client, tenant| s.set(now, req, tenant, client, &published));
-    assert!(matches!(completed, Completion::RetainSet { result: Ok(()), .. }));
-    let completed = one.done(|s, now, req, _, tenant| s.find(now, req, tenant, "#"));
-    assert!(matches!(completed, Completion::Retained { messages, .. } if messages.len() == 1));
-    let completed = one.done(|s, now, req, _, _| s.unsubscribe(now, req, owner, "a/#"));
-    assert!(matches!(completed, Completion::InboxUnsubscribed { existed: true, .. }));
-    let (_, places) = &matches.inboxes[0];
     let completed =
-        one.done(|s, now, req, _, tenant| s.insert(now, req, tenant.idx, (RangeIdx(0), places), &published, None));
-    assert!(matches!(completed, Completion::Inserted { result: Ok(()), .. }), "unsubscribed: nothing is pushed");
+        one.done(|s, now, req, client, tenant| s.ask_retain(now, req, tenant, RetainRequest::set(client, &published)));
+    assert!(matches!(completed, Completion::Retain(_, RetainAnswer::Set(Ok(())))));
+    let completed = one.done(|s, now, req, _, tenant| s.ask_retain(now, req, tenant, RetainRequest::find("#")));
+    assert!(matches!(completed, Completion::Retain(_, RetainAnswer::Found { messages, .. }) if messages.len() == 1));
+    let completed = one.done(|s, now, req, _, _| {
+        s.ask_inbox(now, req, owner.inbox.0, InboxRequest::Unsubscribe { owner: owner.claim(), filter: "a/#".into() })
+    });
+    assert!(matches!(completed, Completion::Inbox(_, InboxAnswer::Unsubscribed { existed: true })));
+    let (_, places) = &matches.inboxes[0];
+    let completed = one.done(|s, now, req, _, tenant| {
+        s.insert(
+            now,
+            req,
+            Insertion {
+                range: RangeIdx(0),
+                tenant: tenant.idx,
+                places: places.clone(),
+                message: published.clone(),
+                origin: None,
+                worst: None,
+            },
+        )
+    });
+    assert!(
+        matches!(completed, Completion::Insert(InsertAnswer::Inserted { result: Ok(()), .. })),
+        "unsubscribed: nothing is pushed"
+    );
     let state = DetachState { expiry_s: 60, ..DetachState::default() };
     let completed = one.done(|s, now, req, _, _| s.detach(now, req, owner, state));
-    assert!(matches!(completed, Completion::Detached { .. }));
-    let completed =
-        one.done(|s, now, req, _, _| s.subscribe(now, req, InboxOwner { epoch: 0, ..owner }, "x", QOS1, false));
-    assert!(matches!(completed, Completion::InboxSubscribed { result: Err(PortError::NotOwner), .. }));
+    assert!(matches!(completed, Completion::Inbox(_, InboxAnswer::Detached)));
+    let stale = InboxOwner { epoch: 0, ..owner };
+    let completed = one.done(|s, now, req, _, _| {
+        s.ask_inbox(
+            now,
+            req,
+            stale.inbox.0,
+            InboxRequest::Subscribe { owner: stale.claim(), filter: "x".into(), options: QOS1, wants_retained: false },
+        )
+    });
+    assert!(matches!(completed, Completion::Inbox(_, InboxAnswer::Subscribed(Err(PortError::NotOwner)))));
 }
 
 /// [MQTT5-3.1.2-8] [MQTT5-3.1.3-9]
@@ -71,7 +108,7 @@ fn the_timer_publishes_wills_and_ends_sessions() {
     let completed = one.done(|s, now, req, client, tenant| {
         s.attach(now, req, here, client, tenant, AttachTerms { clean_start: true, ..AttachTerms::default() })
     });
-    let Completion::Attached { result: Ok(attached), .. } = completed else { panic!("{completed:?}") };
+    let Completion::Inbox(_, InboxAnswer::Attached(Ok(attached))) = completed else { panic!("{completed:?}") };
     let client = one.client.clone();
     let inbox = attached.inbox.expect("a place");
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
@@ -79,7 +116,9 @@ fn the_timer_publishes_wills_and_ends_sessions() {
     let state = DetachState { will, expiry_s: 10, ..DetachState::default() };
     one.done(|s, now, req, _, _| s.detach(now, req, owner, state));
     one.sim.advance(5);
-    assert!(matches!(&one.sim.take_completed()[..], [(_, Completion::WillDue { will, .. })] if text(will) == "will"));
+    assert!(
+        matches!(&one.sim.take_completed()[..], [(_, Completion::Due(DuePublish::Will { will, .. }))] if text(will) == "will")
+    );
     one.sim.advance(5);
     assert!(matches!(one.sim.take_completed()[..], [(_, Completion::Event(_))]));
     one.sim.assert_nothing_used();
@@ -95,11 +134,12 @@ fn a_tenant_nobody_was_told_of_is_refused_and_nothing_hangs() {
     let unavailable = Err(PortError::Unavailable);
     let completed =
         one.done(|s, now, req, client, tenant| s.attach(now, req, here, client, tenant, AttachTerms::default()));
-    assert!(matches!(completed, Completion::Attached { result: Err(PortError::Unavailable), .. }));
-    let completed = one.done(|s, now, req, client, tenant| s.set(now, req, tenant, client, &published));
-    assert!(matches!(completed, Completion::RetainSet { result, .. } if result == unavailable));
-    let completed = one.done(|s, now, req, _, tenant| s.find(now, req, tenant, "#"));
-    assert!(matches!(completed, Completion::Retained { messages, .. } if messages.is_empty()));
+    assert!(matches!(completed, Completion::Inbox(_, InboxAnswer::Attached(Err(PortError::Unavailable)))));
+    let completed =
+        one.done(|s, now, req, client, tenant| s.ask_retain(now, req, tenant, RetainRequest::set(client, &published)));
+    assert!(matches!(completed, Completion::Retain(_, RetainAnswer::Set(result)) if result == unavailable));
+    let completed = one.done(|s, now, req, _, tenant| s.ask_retain(now, req, tenant, RetainRequest::find("#")));
+    assert!(matches!(completed, Completion::Retain(_, RetainAnswer::Found { messages, .. }) if messages.is_empty()));
 }
 
 /// The metrics count each dropped message once.
@@ -110,17 +150,35 @@ fn messages_that_full_inboxes_refuse_are_counted() {
     let here = conn(ShardId(0), 1);
     let completed =
         one.done(|s, now, req, client, tenant| s.attach(now, req, here, client, tenant, AttachTerms::default()));
-    let Completion::Attached { result: Ok(attached), .. } = completed else { panic!("{completed:?}") };
+    let Completion::Inbox(_, InboxAnswer::Attached(Ok(attached))) = completed else { panic!("{completed:?}") };
     let client = one.client.clone();
     let inbox = attached.inbox.expect("a place");
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
-    one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a", QOS1, false));
+    one.done(|s, now, req, _, _| {
+        s.ask_inbox(
+            now,
+            req,
+            owner.inbox.0,
+            InboxRequest::Subscribe { owner: owner.claim(), filter: "a".into(), options: QOS1, wants_retained: false },
+        )
+    });
     let places: Arc<[_]> = Arc::from([(inbox.1, 0)]);
     for payload in ["kept", "refused", "refused"] {
         let published = message("a", payload, QoS::AtLeastOnce);
         let req = one.sim.req();
         one.sim.call(ShardId(0), |s, now, tenant| {
-            s.insert(now, req, tenant.idx, (RangeIdx(0), &places), &published, None)
+            s.insert(
+                now,
+                req,
+                Insertion {
+                    range: RangeIdx(0),
+                    tenant: tenant.idx,
+                    places: places.clone(),
+                    message: published.clone(),
+                    origin: None,
+                    worst: None,
+                },
+            )
         });
     }
     let metrics = &one.sim.metrics[0];

@@ -102,7 +102,7 @@ impl Trio {
             match completion {
                 // There are no publishes that a transfer could wait for.
                 Completion::SettleRange { token, .. } => services.range_settled(token),
-                Completion::DelayedDue(_) => self.senders.push(at),
+                Completion::Due(DuePublish::Delayed(_)) => self.senders.push(at),
                 _ => {}
             }
         }
@@ -168,13 +168,11 @@ fn a_node_that_stops_sends_the_delayed_messages_of_the_ranges_that_wait_for_thei
     let (now, message, stopping) = (trio.now, message("a", "", QoS::AtLeastOnce), &mut trio.nodes[0].0);
     let last = (0..48).map(RangeIdx).rfind(|range| stopping.inbox.serves(&stopping.cx, *range)).expect("it leads some");
     let envelope = DelayEnvelope::new(Delay::For(Duration::from_millis(500)), &message.view(), &client("c"), now, now);
+    let (places, message) = ([].into(), envelope.around(&message.view()).to_message());
     stopping.insert(
         now,
         ReqId(1),
-        TENANT,
-        (last, &[].into_iter().collect()),
-        &envelope.around(&message.view()).to_message(),
-        None,
+        Insertion { range: last, tenant: TENANT, places, message, origin: None, worst: None },
     );
     stopping.hand_over(now, 10 * A_WHILE);
     // The first wave waits for this node.

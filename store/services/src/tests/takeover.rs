@@ -42,13 +42,13 @@ impl Storm {
     fn listen(&mut self) {
         for (shard, completion) in self.sim.take_completed() {
             match completion {
-                Completion::Registered { req } => {
+                Completion::Dict(DictAnswer::Registered { req, .. }) => {
                     let index = self.reqs[&req];
                     assert_eq!(self.conns[index].0.shard, shard);
                     assert_ne!(self.conns[index].1, State::Gone);
                     self.conns[index].1 = State::Owner;
                 }
-                Completion::Kick { conn } => {
+                Completion::Dict(DictAnswer::Kick { conn }) => {
                     assert_eq!(conn.shard, shard);
                     let state = &mut self.conns[conn.slot.index as usize].1;
                     if *state == State::Owner {
@@ -135,7 +135,7 @@ fn a_connection_that_never_goes_is_succeeded_after_the_deadline() {
     storm.sim.advance(4);
     assert!(storm.sim.take_completed().is_empty());
     storm.sim.advance(1);
-    assert!(matches!(storm.sim.take_completed()[..], [(ShardId(3), Completion::Registered { .. })]));
+    assert!(matches!(storm.sim.take_completed()[..], [(ShardId(3), Completion::Dict(DictAnswer::Registered { .. }))]));
 }
 
 #[test]

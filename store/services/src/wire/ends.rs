@@ -1,4 +1,4 @@
-//! The two ends of a link, as the [wire format](bifro_core::wire) needs them. Messages and clients travel as
+//! The two ends of a link, as the [wire format](mod@bifro_core::wire) needs them. Messages and clients travel as
 //! [records](bifro_range::record).
 
 use bifro_core::client::{Client, ClientInfo};

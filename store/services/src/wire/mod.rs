@@ -1,5 +1,5 @@
 //! Messages between the services of two nodes. [`Remote`] only says which service a message is for. Each service
-//! defines its own requests and answers, and [`bifro_core::wire`] derives their bytes.
+//! defines its own requests and answers, and `wire!` derives their bytes.
 //!
 //! A request goes over the sender's own link, and an answer comes back over it.
 

@@ -9,7 +9,10 @@ use bifro_core::blob::{BLOB_BYTES_MIN, Blob, BlobId};
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::ports::{AttachTerms, Attached, Completion, DetachState, InboxOwner, Matches, PortError, SubOptions};
+use bifro_core::ports::{
+    AttachTerms, Attached, Completion, DetachState, InboxAnswer, InboxOwner, InboxRequest, InsertAnswer, Insertion,
+    Matches, PortError, RetainAnswer, RetainRequest, SubOptions,
+};
 use bifro_core::rng::Prng;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -114,7 +117,10 @@ impl<'a> Device<'a> {
             Operation::Retain(topic) => {
                 let (topic, payload) = self.retained(topic);
                 let message = message(self.number, &topic, &payload);
-                self.ask(|s, now, req, tenant| s.set(now, req, tenant, &self.client, &message)).await?;
+                self.ask(|s, now, req, tenant| {
+                    s.ask_retain(now, req, tenant, RetainRequest::set(&self.client, &message))
+                })
+                .await?;
             }
         }
         self.shared.ledger.acknowledge(self.number, self.history.operations);
@@ -124,8 +130,11 @@ impl<'a> Device<'a> {
     async fn compare(&mut self) -> Result<(), String> {
         for topic in 0..RETAINED_TOPICS {
             let (topic, expected) = self.retained(topic);
-            let answer = self.ask(|s, now, req, tenant| s.find(now, req, tenant, &topic)).await?;
-            let Completion::Retained { messages, .. } = answer else { return Err(format!("{answer:?}")) };
+            let answer =
+                self.ask(|s, now, req, tenant| s.ask_retain(now, req, tenant, RetainRequest::find(&topic))).await?;
+            let Completion::Retain(_, RetainAnswer::Found { messages, .. }) = answer else {
+                return Err(format!("{answer:?}"));
+            };
             let found = match messages.first() {
                 Some(retained) => self.payload_of(&retained.message).await?,
                 None => Vec::new(),
@@ -156,14 +165,41 @@ impl<'a> Device<'a> {
     async fn subscribe(&mut self) -> Result<(), String> {
         let attached = self.attach().await?;
         let owner = self.owner(&attached);
-        self.ask(|s, now, req, _| s.subscribe(now, req, owner, &self.client.client_id, QOS_1, false)).await?;
+        self.ask(|s, now, req, _| {
+            s.ask_inbox(
+                now,
+                req,
+                owner.inbox.0,
+                InboxRequest::Subscribe {
+                    owner: owner.claim(),
+                    filter: self.client.client_id.clone(),
+                    options: QOS_1,
+                    wants_retained: false,
+                },
+            )
+        })
+        .await?;
         self.detach(owner).await
     }
 
     async fn publish(&self) -> Result<(), String> {
         let message = message(self.number, &self.client.client_id, &self.newest().bytes());
         for (range, places) in &self.receivers().await?.inboxes {
-            self.ask(|s, now, req, tenant| s.insert(now, req, tenant.idx, (*range, places), &message, None)).await?;
+            self.ask(|s, now, req, tenant| {
+                s.insert(
+                    now,
+                    req,
+                    Insertion {
+                        range: *range,
+                        tenant: tenant.idx,
+                        places: places.clone(),
+                        message: message.clone(),
+                        origin: None,
+                        worst: None,
+                    },
+                )
+            })
+            .await?;
         }
         Ok(())
     }
@@ -173,8 +209,7 @@ impl<'a> Device<'a> {
     async fn publish_connected(&mut self) -> Result<(), String> {
         let attached = self.attach().await?;
         let owner = self.owner(&attached);
-        let (client, number) = (self.client.clone(), self.newest().0);
-        let acknowledging = Acknowledging { client, inbox: owner.inbox, epoch: owner.epoch, number };
+        let acknowledging = Acknowledging { inbox: owner.inbox, epoch: owner.epoch, number: self.newest().0 };
         self.shards.borrow_mut().acknowledging.insert(self.conn, acknowledging);
         self.publish().await?;
         self.publish().await?;
@@ -223,7 +258,9 @@ impl<'a> Device<'a> {
             }
         }
         let owner = self.owner(&attached);
-        self.shards.borrow_mut().call(self.conn.shard, |s, now, _, _| s.commit(now, owner, taken));
+        self.shards.borrow_mut().call(self.conn.shard, |s, now, _, _| {
+            s.ask_inbox(now, ReqId::NONE, owner.inbox.0, InboxRequest::Commit { owner: owner.claim(), done: taken })
+        });
         self.detach(owner).await
     }
 
@@ -232,7 +269,7 @@ impl<'a> Device<'a> {
         self.conn.slot.generation += 1;
         let terms = || AttachTerms { expiry_s: u32::MAX, ..AttachTerms::default() };
         match self.ask(|s, now, req, tenant| s.attach(now, req, self.conn, &self.client, tenant, terms())).await? {
-            Completion::Attached { result: Ok(attached), .. } => Ok(attached),
+            Completion::Inbox(_, InboxAnswer::Attached(Ok(attached))) => Ok(attached),
             answer => Err(format!("{answer:?}")),
         }
     }
@@ -252,10 +289,10 @@ impl<'a> Device<'a> {
         loop {
             let req = self.shards.borrow_mut().call(self.conn.shard, &call);
             match until(|| self.shards.borrow_mut().answers.remove(&req)).await {
-                Completion::Attached { result: Err(error), .. }
-                | Completion::InboxSubscribed { result: Err(error), .. }
-                | Completion::Inserted { result: Err(error), .. }
-                | Completion::RetainSet { result: Err(error), .. } => {
+                Completion::Inbox(_, InboxAnswer::Attached(Err(error)))
+                | Completion::Inbox(_, InboxAnswer::Subscribed(Err(error)))
+                | Completion::Insert(InsertAnswer::Inserted { result: Err(error), .. })
+                | Completion::Retain(_, RetainAnswer::Set(Err(error))) => {
                     if error != PortError::QuotaExceeded {
                         return Err(format!("operation {} is refused: {error:?}", self.history.operations));
                     }

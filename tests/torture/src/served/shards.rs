@@ -2,9 +2,10 @@
 
 use super::history::Numbered;
 use crate::seat::time;
-use bifro_core::client::Client;
-use bifro_core::ids::{ConnRef, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
-use bifro_core::ports::{Completion, InboxMessage, InboxOwner, Matches, Out};
+use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::ports::{
+    Asker, Completion, InboxAnswer, InboxMessage, InboxRequest, InsertAnswer, Matches, Out, OwnerRef, RetainAnswer,
+};
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -32,21 +33,20 @@ pub struct Shards {
 
 /// A connection that acknowledges the copies of one message as soon as they are pushed.
 pub(super) struct Acknowledging {
-    pub(super) client: Client,
     pub(super) inbox: (RangeIdx, Slot),
     pub(super) epoch: u64,
     pub(super) number: u64,
 }
 
 impl Acknowledging {
-    fn commit(&self, services: &mut RangeServices, now: Instant, conn: ConnRef, pushed: &[InboxMessage]) {
+    fn commit(&self, services: &mut RangeServices, now: Instant, pushed: &[InboxMessage]) {
         let number = |it: &InboxMessage| {
             it.message.blob().map_or_else(|| Numbered::number_in(it.message.payload()), |blob| blob.id().key[1])
         };
         let copies = pushed.iter().filter(|it| number(it) == self.number);
-        let Self { ref client, inbox, epoch, .. } = *self;
-        let owner = InboxOwner { conn, client, tenant: TenantIdx(0), inbox, epoch };
-        services.commit(now, owner, copies.filter_map(|copy| copy.seq).collect());
+        let (range, inbox) = self.inbox;
+        let (owner, done) = (OwnerRef { inbox, epoch: self.epoch }, copies.filter_map(|copy| copy.seq).collect());
+        services.ask_inbox(now, ReqId::NONE, range, InboxRequest::Commit { owner, done });
     }
 }
 
@@ -142,16 +142,16 @@ impl Shards {
             }
             for completion in out.completions {
                 match completion {
-                    Completion::Attached { req, .. }
-                    | Completion::Detached { req }
+                    Completion::Inbox(Asker::Request(req), _)
                     | Completion::BlobLoaded { req, .. }
-                    | Completion::InboxSubscribed { req, .. }
-                    | Completion::Inserted { req, .. }
-                    | Completion::RetainSet { req, .. }
-                    | Completion::Retained { req, .. } => drop(self.answers.insert(req, completion)),
-                    Completion::InboxPush { conn, messages } => {
+                    | Completion::Insert(InsertAnswer::Inserted { req, .. })
+                    | Completion::Retain(req, RetainAnswer::Set(_) | RetainAnswer::Found { .. }) => {
+                        self.answers.insert(req, completion);
+                    }
+                    Completion::Inbox(Asker::Owner(slot), InboxAnswer::Push(messages)) => {
+                        let conn = ConnRef { node: NodeIdx::HERE, shard, slot };
                         if let Some(acknowledging) = self.acknowledging.get(&conn) {
-                            acknowledging.commit(services, now, conn, &messages);
+                            acknowledging.commit(services, now, &messages);
                         }
                         self.pushed.entry(conn).or_default().extend(messages);
                     }

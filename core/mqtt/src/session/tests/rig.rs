@@ -14,7 +14,7 @@ use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::ids::{InboxSeq, PublisherKey, RangeIdx, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::plugin::{Action, AuthOutcome, Authorizer, Grant, Verdict};
-use bifro_core::ports::{Attached, InHand, InboxMessage, Left};
+use bifro_core::ports::{Attached, InHand, InboxMessage, InboxRequest, Left};
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -453,8 +453,11 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
         }
         Effect::PublishWill(will) => format!("will {} q{}", will.topic(), will.view().qos as u8),
         Effect::JobEnded(ticket, fate) => format!("job {} {fate:?}", ticket.0),
-        Effect::CommitRetained => "commit retained".into(),
-        Effect::FindBacklog => "find backlog".into(),
+        Effect::Ask(request) => match **request {
+            InboxRequest::CommitRetained { .. } => "commit retained".into(),
+            InboxRequest::FindBacklog { .. } => "find backlog".into(),
+            _ => format!("{request:?}"),
+        },
         Effect::Commit(done) => format!("commit {:?}", done.iter().map(|seq| seq.0).collect::<Vec<_>>()),
         Effect::Detach { state, .. } => {
             let text = |message: &InboxMessage| String::from_utf8_lossy(message.message.payload()).into_owned();

@@ -18,7 +18,10 @@ use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, InternalState, Matches, Origin, PortError, StoredPublish, Via};
+use bifro_core::ports::{
+    ClusterView, HandedBack, InboxRequest, Insertion, InternalState, Matches, Origin, PortError, RetainRequest,
+    StoredPublish, Via,
+};
 use bifro_core::round::Standing;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
@@ -78,16 +81,24 @@ fn describe(effect: Effect<'_>) -> String {
             ServiceRequest::LoadBlob { .. } => format!("#{id} load"),
             ServiceRequest::PauseInternal(_) => "pause internal".into(),
             ServiceRequest::VacateInternal(_) => "vacate internal".into(),
-            ServiceRequest::Retain { message, .. } => format!("#{id} retain {}", text(message.payload())),
-            ServiceRequest::Insert { message, origin, .. } => {
+            ServiceRequest::Retain(_, RetainRequest::Set(write)) => {
+                format!("#{id} retain {}", text(write.retained.message.payload()))
+            }
+            ServiceRequest::Insert(Insertion { message, origin, worst: None, .. }) => {
                 format!("#{id} insert {}{}", text(message.payload()), once(origin))
             }
-            ServiceRequest::Offer { origin, worst, .. } => format!("#{id} offer{} if {worst:?}", once(origin)),
-            ServiceRequest::NoteReceived(origin) => format!("#{id} note packet {}", origin.packet_id),
-            ServiceRequest::NoteGiven { .. } => format!("#{id} note member"),
-            ServiceRequest::Forget { range, in_doubt: false, .. } => format!("#{id} forget in range {}", range.0),
-            ServiceRequest::Forget { range, in_doubt: true, .. } => format!("#{id} fence in range {}", range.0),
-            ServiceRequest::Inquire { range, .. } => format!("#{id} inquire in range {}", range.0),
+            ServiceRequest::Insert(Insertion { origin, worst: Some(worst), .. }) => {
+                format!("#{id} offer{} if {worst:?}", once(origin))
+            }
+            ServiceRequest::Inbox(range, request) => match request {
+                InboxRequest::Receive(origin) => format!("#{id} note packet {}", origin.packet_id),
+                InboxRequest::Give { .. } => format!("#{id} note member"),
+                InboxRequest::Forget { in_doubt: false, .. } => format!("#{id} forget in range {}", range.0),
+                InboxRequest::Forget { in_doubt: true, .. } => format!("#{id} fence in range {}", range.0),
+                InboxRequest::Inquire(_) => format!("#{id} inquire in range {}", range.0),
+                _ => panic!("the router does not ask {request:?}"),
+            },
+            ServiceRequest::Retain(_, request) => panic!("the router does not ask {request:?}"),
         },
         Effect::ToShard(_, PeerMessage(Peer::Deliver { publish, .. })) => format!("shard: deliver for {publish:?}"),
         Effect::ToShard(_, PeerMessage(Peer::Forget { .. })) => "shard: forget".into(),

@@ -33,7 +33,7 @@ use bifro_core::ids::Slot;
 use bifro_core::message::Message;
 use bifro_core::origins::Seen;
 use bifro_core::overflow::QueueLimit;
-use bifro_core::ports::{InternalKind, InternalPublish, Origin, PortError, StoredPublish};
+use bifro_core::ports::{DuePublish, InternalKind, Origin, PortError, StoredPublish};
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::{Calendar, Instant};
 use clock::{Clock, StoredClock};
@@ -282,7 +282,7 @@ impl InboxTable {
             {
                 let stored = internal(InternalKind::Delayed(id), id <= schedule.inherited);
                 let expiry_at = delayed.lifetime.map(|lifetime| schedule.expiry_at(id, lifetime));
-                effects.push(InboxEffect::Publish(InternalPublish::Delayed(Box::new(DueMessage {
+                effects.push(InboxEffect::Publish(DuePublish::Delayed(Box::new(DueMessage {
                     delayed,
                     expiry_at,
                     stored,

@@ -80,7 +80,7 @@ impl Rig {
         }
         for effect in effects {
             match effect {
-                InboxEffect::Publish(InternalPublish::Delayed(due)) => {
+                InboxEffect::Publish(DuePublish::Delayed(due)) => {
                     let payload = str::from_utf8(due.delayed.message.payload()).expect("text");
                     self.sent.push(format!("{payload}{}", if due.stored.is_repeated { "!" } else { "" }));
                     self.internals.push(due.stored);

@@ -135,9 +135,9 @@ impl Kept {
                     let owner = OwnerRef { inbox: attached.inbox.expect("a place").1, epoch: attached.epoch };
                     self.owners.insert(name(to.req.0 as u32), owner);
                 }
-                InboxEffect::Publish(InternalPublish::Will { stored: Some(stored), .. })
-                | InboxEffect::Publish(InternalPublish::Loss { stored, .. }) => self.internals.push(stored),
-                InboxEffect::Publish(InternalPublish::HandBack(it)) => self.internals.extend(it.stored),
+                InboxEffect::Publish(DuePublish::Will { stored: Some(stored), .. })
+                | InboxEffect::Publish(DuePublish::Loss { stored, .. }) => self.internals.push(stored),
+                InboxEffect::Publish(DuePublish::HandBack(it)) => self.internals.extend(it.stored),
                 InboxEffect::Fetch { id, span, .. } => fetches.push((id, span)),
                 _ => {}
             }

@@ -29,7 +29,7 @@ use bifro_core::ids::{
 };
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::ports::{
-    AttachTerms, Attached, DetachState, InboxAnswer, InboxMessage, InternalPublish, OwnerRef, Receiver, SubOptions,
+    AttachTerms, Attached, DetachState, DuePublish, InboxAnswer, InboxMessage, OwnerRef, Receiver, SubOptions,
 };
 use bifro_core::settings::{Quota, QuotaLimits, Resource, TenantSettings};
 use bifro_core::tenant::TenantCtx;
@@ -85,7 +85,7 @@ fn line(effect: &InboxEffect) -> String {
     match effect {
         InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached))) => format!("attached present={}", attached.present),
         InboxEffect::Answer(_, InboxAnswer::Attached(Err(refusal))) => format!("attach refused {refusal:?}"),
-        InboxEffect::Publish(InternalPublish::Delayed(_))
+        InboxEffect::Publish(DuePublish::Delayed(_))
         | InboxEffect::ReadDelayed { .. }
         | InboxEffect::DelayedDone { .. } => "delayed".into(),
         InboxEffect::Resume { .. } => "attached when settled".into(),
@@ -118,11 +118,11 @@ fn line(effect: &InboxEffect) -> String {
         InboxEffect::AddRoute { route, .. } => format!("add route {}", route.filter),
         InboxEffect::RemoveRoute { route, .. } => format!("remove route {}", route.filter),
         InboxEffect::Mark { route, is_away, .. } => format!("mark {} away={is_away}", route.filter),
-        InboxEffect::Publish(InternalPublish::Will { client, will, .. }) => {
+        InboxEffect::Publish(DuePublish::Will { client, will, .. }) => {
             format!("will of {}: {}", client.user, text(will))
         }
-        InboxEffect::Publish(InternalPublish::HandBack(it)) => format!("redeliver {} {}", it.filter, text(&it.message)),
-        InboxEffect::Publish(InternalPublish::Loss { connection, .. }) => format!("report {connection:?}"),
+        InboxEffect::Publish(DuePublish::HandBack(it)) => format!("redeliver {} {}", it.filter, text(&it.message)),
+        InboxEffect::Publish(DuePublish::Loss { connection, .. }) => format!("report {connection:?}"),
         InboxEffect::Answer(_, InboxAnswer::AskAgain) => "ask again".into(),
         InboxEffect::Answer(_, answer) | InboxEffect::Tell(.., answer) => format!("{answer:?}"),
         InboxEffect::Behind { .. } => "behind".into(),

@@ -80,7 +80,7 @@ impl Cluster {
             }
         }
         let lines = |completion| match completion {
-            Completion::Retained { messages, .. } => {
+            Completion::Retain(_, RetainAnswer::Found { messages, .. }) => {
                 Some(messages.iter().map(|of| format!("{}={}", of.message.topic(), text(&of.message))).collect())
             }
             _ => None,

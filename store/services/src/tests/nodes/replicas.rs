@@ -6,7 +6,7 @@ impl Cluster {
     pub(super) fn retain(&mut self, node: usize, shard: u16, topic: &str, payload: &str) -> ReqId {
         let (req, message) = (self.nodes[node].req(), message(topic, payload, QoS::AtLeastOnce));
         self.call(node, ShardId(shard), |services, now, tenant| {
-            services.set(now, req, tenant, &client("publisher"), &message);
+            services.ask_retain(now, req, tenant, RetainRequest::set(&client("publisher"), &message));
         });
         req
     }
@@ -20,14 +20,16 @@ impl Cluster {
 
     pub(super) fn find(&mut self, node: usize) -> ReqId {
         let req = self.nodes[node].req();
-        self.call(node, ShardId(0), |services, now, tenant| services.find(now, req, tenant, "#"));
+        self.call(node, ShardId(0), |services, now, tenant| {
+            services.ask_retain(now, req, tenant, RetainRequest::find("#"))
+        });
         req
     }
 
     /// The answer to a search, if there is one.
     pub(super) fn found(&mut self, node: usize, req: ReqId) -> Option<Vec<String>> {
         let found = self.completed(node).into_iter().find_map(|completion| match completion {
-            Completion::Retained { req: of, messages, .. } if of == req => Some(messages),
+            Completion::Retain(of, RetainAnswer::Found { messages, .. }) if of == req => Some(messages),
             _ => None,
         });
         let found = found?.into_iter();
@@ -36,7 +38,7 @@ impl Cluster {
 }
 
 pub(super) fn set(req: ReqId) -> impl Fn(&Completion) -> bool {
-    move |completion| matches!(completion, Completion::RetainSet { req: of, result: Ok(()) } if *of == req)
+    move |completion| matches!(completion, Completion::Retain(of, RetainAnswer::Set(Ok(()))) if *of == req)
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::leaderships::{Announcement, LeadershipMessage, Leaderships, Notice};
 use crate::wire::Remote;
 use crate::wire::tests::encoded;
 use bifro_core::nodes::Member;
-use bifro_core::ports::{Asker, InHand, InboxAnswer, InboxOwner, InboxRequest, Origin, PortError};
+use bifro_core::ports::{InHand, InboxOwner, Origin, PortError};
 use bifro_core::roles::Duties;
 
 /// Node 1 hears that `leader` leads range 0.
@@ -194,13 +194,20 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     let owns = |cluster: &Cluster| cluster.nodes[1].shards[0].owns_inbox(conn.slot);
     announce(&mut cluster, idx(0), 1);
     let attach = InboxRequest::Attach { conn, tenant: TENANT, client: client.clone(), terms: Default::default() };
-    cluster.call(1, ShardId(0), |services, now, _| services.inbox.ask(&mut services.cx, now, req, range, attach));
+    cluster.call(1, ShardId(0), |services, now, _| services.ask_inbox(now, req, range, attach));
     answer(&mut cluster, 1, (Asker::Request(req), InboxAnswer::Attached(Ok(Box::default()))));
     assert!(owns(&cluster));
     announce(&mut cluster, idx(0), 2);
     assert!(!owns(&cluster), "another one leads");
     let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox: (range, slot(0)), epoch: 0 };
-    cluster.call(1, ShardId(0), |services, now, _| services.reattach(now, owner, InHand::default()));
+    cluster.call(1, ShardId(0), |services, now, _| {
+        services.ask_inbox(
+            now,
+            ReqId::NONE,
+            owner.inbox.0,
+            InboxRequest::Reattach { conn: owner.conn, owner: owner.claim(), in_hand: InHand::default() },
+        )
+    });
     answer(&mut cluster, 1, push());
     assert!(!owns(&cluster), "only the previous leader has answered");
     answer(&mut cluster, 2, push());
@@ -220,17 +227,21 @@ fn a_later_leader_is_not_asked_whether_a_group_member_may_get_a_message() {
     cluster.run_until_idle();
     let origin = Origin::new((RangeIdx(0), slot(0)), 0, 1, 1);
     let give = |cluster: &mut Cluster, req| {
-        cluster.call(1, ShardId(0), |services, now, _| services.note_given(now, ReqId(req), origin, 1));
+        cluster.call(1, ShardId(0), |services, now, _| {
+            services.ask_inbox(now, ReqId(req), origin.inbox.0, InboxRequest::Give { origin, nonce: 1 })
+        });
     };
     let refused = |cluster: &mut Cluster| {
         Vec::from_iter(cluster.completed(1).into_iter().filter_map(|completion| match completion {
-            Completion::InboxDone { req, result: Err(PortError::Unavailable) } => Some(req.0),
+            Completion::Inbox(Asker::Request(req), InboxAnswer::Done(Err(PortError::Unavailable))) => Some(req.0),
             _ => None,
         }))
     };
     announce(&mut cluster, idx(0), 1);
     give(&mut cluster, 1);
-    cluster.call(1, ShardId(0), |services, now, _| services.release(now, ReqId(9), origin));
+    cluster.call(1, ShardId(0), |services, now, _| {
+        services.ask_inbox(now, ReqId(9), origin.inbox.0, InboxRequest::Release(origin))
+    });
     assert_eq!(refused(&mut cluster), [0; 0], "the leader may still answer");
     announce(&mut cluster, idx(0), 2);
     assert_eq!(refused(&mut cluster), [1], "other steps go to the next leader");

@@ -102,7 +102,7 @@ fn whatever_becomes_of_the_node_that_is_asked_another_one_answers() {
         let completed = cluster.completed(1);
         assert!(completed.iter().any(set(kept)), "seed {seed}");
         let found = completed.iter().find_map(|completion| match completion {
-            Completion::Retained { req, messages, .. } if *req == found => Some(messages.len()),
+            Completion::Retain(req, RetainAnswer::Found { messages, .. }) if *req == found => Some(messages.len()),
             _ => None,
         });
         assert!(found.is_some_and(|found| found == 3 || found == 4), "seed {seed}: {found:?}");
@@ -118,9 +118,9 @@ fn with_nobody_to_ask_for_long_nothing_is_set_or_found() {
     assert!(cluster.completed(1).is_empty(), "somebody may come");
     (0..12).for_each(|_| cluster.advance_by(Duration::from_millis(500)));
     let completed = cluster.completed(1);
-    let is_refused = |of: &Completion| matches!(of, Completion::RetainSet { req, result: Err(PortError::Unavailable) } if *req == kept);
+    let is_refused = |of: &Completion| matches!(of, Completion::Retain(req, RetainAnswer::Set(Err(PortError::Unavailable))) if *req == kept);
     assert!(completed.iter().any(is_refused), "{completed:?}");
-    let is_empty = |of: &Completion| matches!(of, Completion::Retained { req, messages, .. } if *req == found && messages.is_empty());
+    let is_empty = |of: &Completion| matches!(of, Completion::Retain(req, RetainAnswer::Found { messages, .. }) if *req == found && messages.is_empty());
     assert!(completed.iter().any(is_empty), "{completed:?}");
     let (found, kept) = (cluster.find(1), cluster.retain(1, 0, "a", "in time"));
     cluster.duties[2].roles = Roles::ALL;
@@ -129,7 +129,7 @@ fn with_nobody_to_ask_for_long_nothing_is_set_or_found() {
     let completed = cluster.completed(1);
     assert!(completed.iter().any(set(kept)), "{completed:?}");
     assert!(
-        completed.iter().any(|of| matches!(of, Completion::Retained { req, .. } if *req == found)),
+        completed.iter().any(|of| matches!(of, Completion::Retain(req, RetainAnswer::Found { .. }) if *req == found)),
         "{completed:?}"
     );
 }
@@ -143,7 +143,7 @@ fn attach(cluster: &mut Cluster) -> Option<Result<(), PortError>> {
     });
     cluster.run_until_idle();
     cluster.completed(0).into_iter().find_map(|completion| match completion {
-        Completion::Attached { req: of, result } if of == req => Some(result.map(|_| ())),
+        Completion::Inbox(Asker::Request(of), InboxAnswer::Attached(result)) if of == req => Some(result.map(|_| ())),
         _ => None,
     })
 }

@@ -30,7 +30,7 @@ fn is_awaited((mut kept, state): (Kept, DetachState), will_qos_max: Option<QoS>)
 fn after_its_will(qos: QoS) -> Kept {
     let (mut kept, state) = connected(0, Some((qos, 0)));
     let effects = detach(&mut kept, state, LEASED);
-    let Some(&InboxEffect::Publish(InternalPublish::Will { stored: Some(internal), .. })) = effects.first() else {
+    let Some(&InboxEffect::Publish(DuePublish::Will { stored: Some(internal), .. })) = effects.first() else {
         panic!("{effects:?}")
     };
     if kept.table.has_changes() {
