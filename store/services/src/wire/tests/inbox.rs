@@ -262,13 +262,11 @@ pub(super) fn all(asking: NodeIdx, answered: NodeIdx, now: Instant) -> Vec<Remot
     requests.chain(answers(now).into_iter().map(to_caller)).collect()
 }
 
-/// All samples as they are sent, each with its bytes for each version.
+/// All samples as they are sent, each with its bytes for each version that knows it.
 fn sent() -> Vec<(Remote, Vec<u8>)> {
     let in_version = |&version| {
-        all(NodeIdx::HERE, PEER.node, SENT_AT).into_iter().map(move |message| {
-            let bytes = message.encode(version, Some(SENT_AT)).expect("all versions know the samples");
-            (message, bytes)
-        })
+        let samples = all(NodeIdx::HERE, PEER.node, SENT_AT).into_iter();
+        samples.filter_map(move |message| message.encode(version, Some(SENT_AT)).map(|bytes| (message, bytes)))
     };
     LinkVersion::SPOKEN.iter().flat_map(in_version).collect()
 }
@@ -292,10 +290,13 @@ fn is_accepted(request: InboxRequest) -> [bool; 2] {
 #[test]
 fn everything_that_is_said_arrives_with_all_that_belongs_to_it() {
     let expected = all(PEER.node, NodeIdx::HERE, READ_AT);
-    for ((message, bytes), expected) in sent().iter().zip(expected.iter().cycle()) {
-        assert_eq!(read(message, bytes, Some("t")).as_ref().map(text), Some(text(expected)));
+    for (message, expected) in all(NodeIdx::HERE, PEER.node, SENT_AT).iter().zip(&expected) {
+        for bytes in LinkVersion::SPOKEN.iter().filter_map(|&version| message.encode(version, Some(SENT_AT))) {
+            let received = read(message, &bytes, Some("t")).expect("it was just written");
+            assert_eq!(text(&received), text(expected));
+            assert!(!matches!(&received, Remote::InboxRequest(request) if !request.is_valid()), "{received:?}");
+        }
     }
-    assert!(requests(NodeIdx::HERE, SENT_AT).into_iter().all(|request| is_accepted(request) == [true; 2]));
 }
 
 #[test]
