@@ -100,14 +100,16 @@ async fn create_again(cluster: Rc<Cluster>, name: String) {
         let machines = cluster.machines();
         let ends = machines.iter().filter_map(|machine| machine.saved(Shelf::Directory)?.deleted_at(&mark));
         if 2 * ends.filter(|&end| end > newest_mark).count() > machines.len() {
-            horizon.get_or_insert(newest_write);
+            horizon.get_or_insert((newest_write, cluster.ledger.borrow().disk_changes));
         }
         let knows_end = node.records.table(Shelf::Directory).deleted_at(&mark).is_some();
-        if knows_end && horizon.is_some_and(|horizon| node.date().0 > horizon) {
+        if let Some((_, disk_changes)) = horizon.filter(|(version, _)| knows_end && node.date().0 > *version) {
             cluster.narrate(format_args!("{name} is created again on {}", node.process.id));
             let opening = closure_of(&name).map(|key| Record::deletion(key, node.date()));
             let records = set_up(&node, &name, opening.into());
-            cluster.tenants.borrow_mut().get_mut(&name).expect("it was set up").of_new_owner = records;
+            let mut tenants = cluster.tenants.borrow_mut();
+            let tenant = tenants.get_mut(&name).expect("it was set up");
+            (tenant.of_new_owner, tenant.disk_changes) = (records, disk_changes);
             cluster.report.borrow_mut().new_owners += 1;
             return;
         }

@@ -24,6 +24,8 @@ pub(in crate::control) struct Tenant {
     pub(in crate::control) newest_mark: u64,
     pub(in crate::control) newest_write: u64,
     pub(in crate::control) of_new_owner: Vec<Record>,
+    /// How often the disks had changed when a majority had the end of the deletion.
+    pub(in crate::control) disk_changes: u64,
 }
 
 /// The sessions and messages of the first owner.
