@@ -6,7 +6,7 @@ cd "$(dirname "$0")"
 kit=$(./install.sh linters)
 "$kit/bin/ruff" check --no-cache --config ruff.toml . ../openapi ../../docs
 "$kit/bin/ruff" format --no-cache --config ruff.toml --diff . ../openapi ../../docs/*.py
-shellcheck ./*.sh ../openapi/check.sh ../../scripts/{clients,keycloak,require,tahu}.sh
+shellcheck ./*.sh ../openapi/check.sh ../../scripts/{affected,clients,keycloak,require,tahu}.sh
 
 kit=$(./install.sh node)
 (cd "$kit" && node_modules/.bin/eslint --max-warnings 0 ./*.js && node_modules/.bin/tsc)

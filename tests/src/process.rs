@@ -54,7 +54,7 @@ pub fn binaries() -> PathBuf {
                 cargo.env_remove(name);
             }
         }
-        cargo.args(["build", "--quiet", "--locked", "--workspace", "--exclude", "bifro-tools", "--bins"]);
+        cargo.args(["build", "--quiet", "--locked", "-p", "bifro-uring", "-p", "bifro-bench", "-p", "bifro-limit"]);
         if profile.ends_with("release") {
             cargo.arg("--release");
         }
