@@ -17,7 +17,6 @@
 //! | `clients` | The table of connections, with their subscriptions, output and timers. |
 //! | `publish` | The router, which takes a publish to its receivers and answers its publisher. |
 //! | `frames` | The wire format between nodes. |
-//! | `process` | What all shards share: settings, tenants, hooks. |
 //! | `mutation` | Mistakes that the simulator plants. |
 //!
 //! A [`Broker`] does no I/O and reads no clock, so tests and the simulator run the code that ships.
@@ -45,7 +44,7 @@
 //! # Invariants
 //! - A connection lives and dies on the shard that accepted it.
 //! - Effects of a session are carried out in order and before the next packet of that session is decoded.
-//! - Nothing here blocks. What other shards need travels over the mesh, except for the types in `process`.
+//! - Nothing here blocks. What other shards need travels over the mesh, except for the types of [`bifro_process`].
 //! - A turn is bounded in bytes received and messages delivered. It exceeds the bounds by at most one publish.
 
 mod admin;
@@ -58,7 +57,6 @@ mod disconnect;
 mod frames;
 mod hub;
 mod mutation;
-mod process;
 mod publish;
 #[cfg(test)]
 #[path = "../../../tests/fixtures/recorded.rs"]
@@ -71,6 +69,11 @@ mod tests;
 pub use admin::AdminCommand;
 pub use admin::connections::{ClientAction, ClientReport, Disconnection, SubscriptionChange};
 pub use admin::messages::Receivers;
+pub use bifro_process::{Bans, EventSink, QueueHooks, RevokedUsers};
+pub use bifro_process::{BrokerSettings, ListenerSettings};
+pub use bifro_process::{ConnectionTerms, Observed, Observer, Observers};
+pub use bifro_process::{LargeWindow, StoredMemory};
+pub use bifro_process::{TenantPolicy, TenantRegistry};
 pub use broker::commands::{Command, RangeReply, Reload};
 pub use broker::{Broker, BrokerParts};
 pub use clients::conn::{RingOp, Traffic};
@@ -78,11 +81,6 @@ pub use clients::replies::{ExpectedReply, IdPlace};
 pub use hub::peers::ShardMessage;
 #[doc(hidden)]
 pub use mutation::Mutation;
-pub use process::counters::{LargeWindow, StoredMemory};
-pub use process::hooks::{Bans, EventSink, QueueHooks, RevokedUsers};
-pub use process::observers::{ConnectionTerms, Observed, Observer, Observers};
-pub use process::settings::{BrokerSettings, ListenerSettings};
-pub use process::tenants::{TenantPolicy, TenantRegistry};
 pub use publish::PeerMessage;
 pub use session::decisions::{Decisions, TopicService};
 pub use shard::opening::Gate;

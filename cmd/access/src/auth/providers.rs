@@ -12,10 +12,10 @@ use super::scram::ScramFile;
 use super::tenants::ListenerTenants;
 use super::users::Users;
 use super::webhook::Webhook;
-use bifro_broker::RevokedUsers;
 use bifro_core::config::ListenerConfig;
 use bifro_core::credentials::Fingerprint;
 use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_process::RevokedUsers;
 use std::collections::HashSet;
 use std::sync::Arc;
 

@@ -4,9 +4,9 @@
 use super::Record;
 use bifro_api_types::Timestamp;
 use bifro_api_types::bans::{Ban, BanKind};
-use bifro_broker::Bans;
 use bifro_core::admin::Selection;
 use bifro_core::client::ClientInfo;
+use bifro_process::Bans;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

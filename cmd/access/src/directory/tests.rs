@@ -4,7 +4,7 @@ use super::keys::StoredKey;
 use super::*;
 use bifro_api_types::bans::{Ban, BanKind};
 use bifro_api_types::keys::Role;
-use bifro_broker::Bans;
+use bifro_process::Bans;
 
 fn write(directory: &Directory, record: Record) {
     let mut records = vec![record];

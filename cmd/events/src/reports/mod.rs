@@ -12,9 +12,9 @@ pub use tap::{Spec, Tap, Taps};
 
 use crate::clock::ClusterClock;
 use crate::logging::EventLog;
-use bifro_broker::EventSink;
 use bifro_core::event::{EventKind, Setting};
 use bifro_core::ids::{NodeId, ShardId};
+use bifro_process::EventSink;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 

@@ -2,12 +2,12 @@
 
 use super::Reporter;
 use super::event;
-use bifro_broker::QueueHooks;
 use bifro_core::client::ClientInfo;
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::ports::ConnectionId;
 use bifro_core::queue::PRESENCE_PREFIX;
 use bifro_mqtt::session::Closed;
+use bifro_process::QueueHooks;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -5,8 +5,6 @@ pub(crate) mod connections;
 pub(crate) mod messages;
 
 use crate::clients::replies::ExpectedReply;
-use crate::process::hooks::{Bans, QueueHooks, RevokedUsers};
-use crate::process::observers::Observers;
 use crate::session::decisions::{Decisions, TopicService};
 use bifro_core::admin::{Reply, Scan, Slice, StoreCommand};
 use bifro_core::client::Client;
@@ -18,6 +16,8 @@ use bifro_core::tenant::TenantName;
 use bifro_core::time::Calendar;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Published;
+use bifro_process::Observers;
+use bifro_process::{Bans, QueueHooks, RevokedUsers};
 use connections::{ClientAction, ClientReport, SubscriptionChange};
 use messages::Receivers;
 use std::sync::Arc;

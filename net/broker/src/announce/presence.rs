@@ -8,7 +8,6 @@ use crate::clients::Clients;
 use crate::hub::last_words::LastWords;
 use crate::hub::port::Port;
 use crate::hub::{Hub, Source};
-use crate::process::hooks::QueueHooks;
 use crate::publish::Principal;
 use bifro_core::client::Client;
 use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
@@ -16,6 +15,7 @@ use bifro_core::message::{MessageView, QoS};
 use bifro_core::ports::{ConnectionId, Policy, StoredPublish};
 use bifro_core::timing::PRESENCE_WAIT_MAX;
 use bifro_mqtt::session::Closed;
+use bifro_process::QueueHooks;
 use std::sync::Arc;
 
 /// Publishes the presence events of one shard.

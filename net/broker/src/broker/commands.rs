@@ -7,7 +7,6 @@ use crate::disconnect::drain::Drain;
 use crate::disconnect::shutdown::Shutdown;
 use crate::hub::Hub;
 use crate::hub::port::Awaited;
-use crate::process::hooks::RevokedUsers;
 use crate::publish::Event;
 use crate::session::decisions;
 use bifro_core::admin::Reply;
@@ -16,6 +15,7 @@ use bifro_core::nodes::Nodes;
 use bifro_core::plugin::{AuthOutcome, Authorizer};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
+use bifro_process::RevokedUsers;
 use std::sync::Arc;
 use std::time::Duration;
 

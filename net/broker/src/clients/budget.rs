@@ -16,12 +16,12 @@
 //! The last three spare [small tenants](bifro_core::fair). A tenant is also starved and overrun by its own quota of
 //! session memory.
 
-use crate::process::counters::StoredMemory;
 use bifro_core::fair;
 use bifro_core::ids::TenantIdx;
 use bifro_core::limits::INBOX_OVERHEAD_BYTES;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::tenant::TenantCtx;
+use bifro_process::StoredMemory;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// High-water mark of a connection while the budget is tight, in bytes.

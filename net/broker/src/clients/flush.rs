@@ -8,9 +8,9 @@ use super::Clients;
 use super::activity::Deadline;
 use super::conn::{PauseReasons, RingOp};
 use super::parts::{Limit, PART_BYTES_MIN};
-use crate::process::observers::Observed;
 use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
+use bifro_process::Observed;
 use std::io;
 
 /// With more connections than this to send to, the end of the turn is short beside their sends, and none goes ahead.

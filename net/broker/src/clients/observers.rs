@@ -2,13 +2,13 @@
 
 use super::Clients;
 use super::conn::Conn;
-use crate::process::observers::{ConnectionTerms, Observed};
-use crate::process::settings::BrokerSettings;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::MessageView;
 use bifro_mqtt::session::{Closed, Status};
+use bifro_process::BrokerSettings;
+use bifro_process::{ConnectionTerms, Observed};
 
 #[inline(never)]
 pub(super) fn terms_of(conn: &Conn, settings: &BrokerSettings) -> ConnectionTerms {

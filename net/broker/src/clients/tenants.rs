@@ -1,9 +1,9 @@
 //! A shard's copy of the tenants in the registry, and its traffic counters for them.
 
-use crate::process::tenants::TenantRegistry;
 use bifro_core::ids::TenantIdx;
 use bifro_core::metrics::TenantTraffic;
 use bifro_core::tenant::{TenantCtx, TenantName};
+use bifro_process::TenantRegistry;
 use hashbrown::HashMap;
 use std::sync::Arc;
 

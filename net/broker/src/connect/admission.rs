@@ -9,7 +9,6 @@ use crate::disconnect::drain;
 use crate::hub::Hub;
 use crate::hub::port::{Awaited, Port};
 use crate::mutation::Mutation;
-use crate::process::hooks::Bans;
 use crate::session::decisions::Questions;
 use crate::session::revocation::{Revocation, end_if_distrusted};
 use bifro_core::client::Client;
@@ -20,6 +19,7 @@ use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
 use bifro_core::time::Calendar;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Expulsion;
+use bifro_process::Bans;
 use std::sync::Arc;
 
 /// Admits the clients of one shard.

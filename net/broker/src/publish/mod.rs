@@ -64,12 +64,12 @@ pub(super) use internal::Principal;
 pub use message::PeerMessage;
 pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
 
-use crate::process::settings::BrokerSettings;
 use bifro_core::delivered::Delivered;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::rng::Prng;
 use bifro_core::time::{Instant, earlier};
+use bifro_process::BrokerSettings;
 use by_request::ByRequest;
 use litemap::LiteMap;
 use std::sync::Arc;

@@ -7,11 +7,11 @@
 
 use crate::clients::Clients;
 use crate::hub::port::{Awaited, Port};
-use crate::process::hooks::RevokedUsers;
 use bifro_core::event::EventKind;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Expulsion;
+use bifro_process::RevokedUsers;
 use hashbrown::{HashMap, HashSet};
 use std::sync::Arc;
 

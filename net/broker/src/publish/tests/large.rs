@@ -3,9 +3,9 @@
 use super::super::large::{COUNTED_FOR, LARGE_BYTES_MIN, LargeMessages, POLL_INTERVAL};
 use super::ranges::{HERE, NOBODY};
 use super::*;
-use crate::process::counters::{PROMPT, WINDOW_BYTES_MIN};
 use bifro_core::ids::ConnRef;
 use bifro_core::ports::DetachState;
+use bifro_process::{PROMPT, WINDOW_BYTES_MIN};
 
 const DONE: NodeReply<'_> = NodeReply::Done(Ok(()));
 

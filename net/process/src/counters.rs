@@ -4,16 +4,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The smallest [`LargeWindow`].
-pub(crate) const WINDOW_BYTES_MIN: usize = 128 << 10;
+pub const WINDOW_BYTES_MIN: usize = 128 << 10;
 /// The window grows while answers come within this time. Other clients wait about as long on a full link.
-pub(crate) const PROMPT: Duration = Duration::from_millis(250);
+pub const PROMPT: Duration = Duration::from_millis(250);
 
 /// What all shards of a node store, as they have last reported it.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct StoredMemory {
-    pub(crate) all_bytes: AtomicU64,
-    pub(crate) message_bytes: AtomicU64,
+    /// Everything that is stored.
+    pub all_bytes: AtomicU64,
+    /// The part of it that is messages.
+    pub message_bytes: AtomicU64,
 }
 
 /// The window for large messages to other nodes. With one for each shard, sixteen would be under way at least.
@@ -29,7 +31,7 @@ pub struct LargeWindow {
 
 /// A message's place in the [`LargeWindow`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ticket {
+pub struct Ticket {
     position: u64,
     bytes: u64,
 }
@@ -43,20 +45,23 @@ impl LargeWindow {
         position.saturating_sub(self.done_bytes.load(Relaxed))
     }
 
-    pub(crate) fn draw(&self, bytes: u64) -> Ticket {
+    /// Takes the next place in the queue.
+    pub fn draw(&self, bytes: u64) -> Ticket {
         Ticket { position: self.drawn_bytes.fetch_add(bytes, Relaxed), bytes }
     }
 
-    pub(crate) fn admits(&self, ticket: Ticket) -> bool {
+    /// Whether the message of a ticket may go.
+    pub fn admits(&self, ticket: Ticket) -> bool {
         self.open_bytes_before(ticket.position) < self.bytes()
     }
 
-    pub(crate) fn give_back(&self, ticket: Ticket) {
+    /// Frees the bytes of a ticket, and leaves the size of the window as it is.
+    pub fn give_back(&self, ticket: Ticket) {
         self.done_bytes.fetch_add(ticket.bytes, Relaxed);
     }
 
     /// The message of a ticket is answered. The window grows only while at least half of it is used.
-    pub(crate) fn finish(&self, ticket: Ticket, took: Duration) {
+    pub fn finish(&self, ticket: Ticket, took: Duration) {
         if took > PROMPT {
             self.grown_bytes.update(Relaxed, Relaxed, |grown| grown.saturating_sub(ticket.bytes));
         } else if 2 * self.open_bytes_before(self.drawn_bytes.load(Relaxed)) >= self.bytes() {

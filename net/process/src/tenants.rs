@@ -9,7 +9,7 @@ use hashbrown::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Maximum number of tenants in one process. Clients of further tenants are refused.
-pub(crate) const TENANTS_MAX: usize = 1 << 20;
+pub const TENANTS_MAX: usize = 1 << 20;
 
 /// Settings and limits by tenant name; from configuration.
 pub trait TenantPolicy: Send + Sync + std::fmt::Debug {
@@ -103,7 +103,7 @@ impl TenantRegistry {
 
     /// Makes the traffic counters of one more shard for a tenant.
     #[cold]
-    pub(crate) fn add_traffic(&self, tenant: TenantIdx) -> Arc<TenantTraffic> {
+    pub fn add_traffic(&self, tenant: TenantIdx) -> Arc<TenantTraffic> {
         let cells = Arc::<TenantTraffic>::default();
         self.lock().traffic.entry(tenant).or_default().push(cells.clone());
         cells
