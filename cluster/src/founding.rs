@@ -7,7 +7,7 @@ use crate::seeds::{look_up, of_family};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::rng::Prng;
 use bifro_core::timing::SEED_LISTENS_FOR;
-use bifro_genesis::{ClusterGenesis, Config, Draft, Effect, Ledger, Question, Reply, Seat, Waiting};
+use bifro_genesis::{ClusterGenesis, Draft, Effect, Ledger, Question, Reply, Seat, Waiting};
 use bifro_swim::Peer;
 use bifro_transport::clock::Clock;
 use std::collections::HashMap;
@@ -121,7 +121,7 @@ impl Founder {
         };
         let clock = Clock::start();
         let machine = bifro_genesis::Founding::new(
-            Config { listen, ..Config::default() },
+            listen,
             at.id,
             founding.ledger,
             names.len(),

@@ -5,7 +5,6 @@
 //! - every message depends only on ledger state that an earlier effect has persisted;
 //! - a node proposes only what it may accept itself: a promise to another proposer ends its own proposal.
 
-use crate::config::Config;
 use crate::ledger::{Ballot, ClusterGenesis, Ledger, Vote};
 use crate::message::{Answer, Question, Reply};
 use crate::seats::{Seat, Seats, Tally, Waiting};
@@ -15,6 +14,21 @@ use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use core::time::Duration;
 
+// These times affect how soon a value is decided, never safety.
+/// The interval at which requests to seeds are resent.
+const ASK_INTERVAL: Duration = Duration::from_millis(400);
+/// A seed that has not replied for this long counts as unreachable.
+const FRESHNESS: Duration = Duration::from_secs(3);
+/// The maximum random delay before a proposal, so that nodes do not all propose at once.
+const SPREAD: Duration = Duration::from_millis(200);
+/// How long a proposer waits for promises beyond a majority. Every seed that promises becomes a founder.
+const GATHER: Duration = Duration::from_secs(1);
+/// The initial timeout of each proposal phase. The first few failures double it, because disks may be slow.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node refrains from proposing after it has seen another node's higher ballot.
+const YIELD_TIME: Duration = Duration::from_secs(2);
+/// How long a node that knows its cluster waits for a seed to confirm it.
+const CONFIRM: Duration = Duration::from_secs(1);
 /// The maximum number of times that the phase timeout and the jitter are doubled.
 const DOUBLINGS: u32 = 4;
 
@@ -92,7 +106,6 @@ enum Phase {
 /// The state machine that founds or discovers a cluster.
 #[derive(Clone, Debug)]
 pub struct Founding {
-    config: Config,
     me: NodeId,
     draft: Draft,
     ledger: Ledger,
@@ -110,12 +123,12 @@ pub struct Founding {
 
 impl Founding {
     /// Creates the machine from the stored ledger, with `seeds` unresolved seeds. Call [`Self::set_seat`] for them,
-    /// then [`Self::handle_timeout`].
+    /// then [`Self::handle_timeout`]. The node proposes nothing during the time `listen`: see [`Self::adopt`].
     ///
     /// # Panics
     /// If the draft has cluster id zero or no ranges.
     pub fn new(
-        config: Config,
+        listen: Duration,
         me: NodeId,
         ledger: Ledger,
         seeds: usize,
@@ -126,12 +139,12 @@ impl Founding {
         assert!(draft.cluster.0 != 0, "zero is no cluster");
         assert!(draft.ranges > 0, "a cluster has a range");
         let phase = match ledger.decided {
-            Some(_) => Phase::Confirming { until: now + config.confirm },
-            None => Phase::Asking { not_before: now + config.listen, propose_at: None },
+            Some(_) => Phase::Confirming { until: now + CONFIRM },
+            None => Phase::Asking { not_before: now + listen, propose_at: None },
         };
         let round = ledger.promised.round;
         let (seats, effects) = (Seats::new(seeds), VecDeque::new());
-        Self { config, me, draft, ledger, seats, phase, ask_at: now, round, failures: 0, rng, effects }
+        Self { me, draft, ledger, seats, phase, ask_at: now, round, failures: 0, rng, effects }
     }
 
     /// The next effect, if any.
@@ -146,7 +159,7 @@ impl Founding {
 
     /// The seeds that this node is waiting for. Meaningless once a value is decided.
     pub fn waiting(&self, now: Instant) -> Waiting {
-        self.seats.waiting(self.me, now, self.config.freshness)
+        self.seats.waiting(self.me, now, FRESHNESS)
     }
 
     /// When [`Self::handle_timeout`] is due. `None` once the cluster is established.
@@ -156,7 +169,7 @@ impl Founding {
             Phase::Confirming { until } | Phase::Accepting { until, .. } => *until,
             Phase::Asking { propose_at, not_before } => propose_at.map_or(self.ask_at, |at| at.max(*not_before)),
             Phase::Preparing { begun, until, promises, .. } => {
-                let gathered = *begun + self.config.gather;
+                let gathered = *begun + GATHER;
                 if promises.is_majority() { gathered.min(*until) } else { *until }
             }
         };
@@ -308,13 +321,13 @@ impl Founding {
         self.ledger.promised = ballot;
         self.persist();
         if ballot.node != self.me.0 && !matches!(self.phase, Phase::Confirming { .. } | Phase::Established) {
-            self.back_off(now, self.config.yield_time);
+            self.back_off(now, YIELD_TIME);
         }
     }
 
     fn yield_to(&mut self, promised: Ballot, now: Instant) {
         self.round = self.round.max(promised.round);
-        self.back_off(now, self.config.yield_time);
+        self.back_off(now, YIELD_TIME);
     }
 
     /// Abandons the local proposal, if any, and delays the next one.
@@ -323,7 +336,7 @@ impl Founding {
             self.failures += 1;
             self.ask_at = now;
         }
-        let spread = self.config.spread * (1 << self.failures.min(DOUBLINGS));
+        let spread = SPREAD * (1 << self.failures.min(DOUBLINGS));
         let not_before = now + yield_time + self.random(spread);
         self.phase = Phase::Asking { not_before, propose_at: None };
     }
@@ -334,7 +347,7 @@ impl Founding {
 
     /// Sends the current phase's request to the seeds that have not answered it.
     fn send_requests(&mut self, now: Instant) {
-        self.ask_at = now + self.config.ask_interval;
+        self.ask_at = now + ASK_INTERVAL;
         for seat in self.seats.others() {
             let question = match &self.phase {
                 Phase::Preparing { promises, .. } if promises.has(seat) => continue,
@@ -353,7 +366,7 @@ impl Founding {
         self.maybe_prepare(now);
         if let Phase::Preparing { ballot, begun, promises, highest, .. } = &self.phase
             && promises.is_majority()
-            && (promises.is_complete() || now >= *begun + self.config.gather)
+            && (promises.is_complete() || now >= *begun + GATHER)
         {
             let value = match highest {
                 // This value may already be decided, so no other may be proposed (Paxos, P2c).
@@ -378,15 +391,14 @@ impl Founding {
     /// Starts a proposal when all seeds answer. A silent one may have a cluster that the others have forgotten.
     fn maybe_prepare(&mut self, now: Instant) {
         let Phase::Asking { not_before, propose_at } = self.phase else { return };
-        let present = self.seats.present(self.me, now, self.config.freshness);
+        let present = self.seats.present(self.me, now, FRESHNESS);
         let lacks_seed = !self.waiting(now).missing.is_empty();
         if !self.seats.contains_me() || !present.is_majority() || lacks_seed {
             self.phase = Phase::Asking { not_before, propose_at: None };
             return;
         }
         // Nobody else can propose if there is one seed.
-        let spread =
-            if present.is_complete() && present.nodes().len() == 1 { Duration::ZERO } else { self.config.spread };
+        let spread = if present.is_complete() && present.nodes().len() == 1 { Duration::ZERO } else { SPREAD };
         let at = propose_at.unwrap_or_else(|| now + self.random(spread));
         self.phase = Phase::Asking { not_before, propose_at: Some(at) };
         if at.max(not_before) <= now {
@@ -395,7 +407,7 @@ impl Founding {
     }
 
     fn phase_timeout(&self) -> Duration {
-        self.config.phase_timeout * (1 << self.failures.min(DOUBLINGS))
+        PHASE_TIMEOUT * (1 << self.failures.min(DOUBLINGS))
     }
 
     fn prepare(&mut self, now: Instant) {
@@ -405,7 +417,7 @@ impl Founding {
         self.phase = Phase::Preparing {
             ballot,
             begun: now,
-            until: now + self.config.gather + self.phase_timeout(),
+            until: now + GATHER + self.phase_timeout(),
             promises: Tally::new(&self.seats, self.me),
             highest: self.ledger.accepted.clone(),
         };

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! Asking ── this node is a seed, and all seeds answer and are undecided ─────► Preparing
-//! Preparing ── all have promised, or a majority has and `gather` is over ────► Accepting
+//! Preparing ── all have promised, or a majority has and `GATHER` is over ────► Accepting
 //! Accepting ── a majority has accepted ──────────────────────────────────────► Established
 //! Preparing, Accepting ── higher ballot, or timeout ─────────────────────────► Asking
 //! Asking, Preparing, Accepting ── a seed reports the decided value ──────────► Established
@@ -32,7 +32,6 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-mod config;
 mod founding;
 mod ledger;
 pub mod limits;
@@ -45,7 +44,6 @@ mod seats;
 mod tests;
 pub mod wire;
 
-pub use config::Config;
 pub use founding::{Draft, Effect, Founding};
 pub use ledger::{Ballot, ClusterGenesis, Ledger, Vote};
 pub use message::{Answer, Question, Reply};

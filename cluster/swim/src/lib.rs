@@ -27,7 +27,7 @@
 //!
 //! # Healing a split
 //! Dead members, and seeds that are not members, are retried indefinitely, with backoff up to
-//! [`Config::heal_interval_max`]. If two sides of a split have declared each other dead, the first successful retry
+//! `HEAL_INTERVAL_MAX`. If two sides of a split have declared each other dead, the first successful retry
 //! merges them: each node that learns of its own death refutes it.
 #![no_std]
 extern crate alloc;

@@ -197,7 +197,7 @@ impl Swim {
             Status::Alive => {
                 member.status = Status::Suspect;
                 member.since = now;
-                let suspicion = Suspicion::new(from, others, self.config.suspicion_factor, span, now);
+                let suspicion = Suspicion::new(from, others, span, now);
                 self.suspicions.insert(id, suspicion);
                 self.gossip.add(Rumour::Suspect { id, incarnation, from });
                 self.emit(Event::Suspected(id));

@@ -1,6 +1,7 @@
 //! Failure detection. Each node probes one member at a time, in shuffled round-robin order (SWIM, 4.3): first directly,
 //! then indirectly. Its timeouts grow as its own local health gets worse (Lifeguard, 4.1).
 
+use crate::config::INDIRECT_PROBES;
 use crate::limits;
 use crate::member::Status;
 use crate::message::Body;
@@ -133,7 +134,7 @@ impl Swim {
         let Some(probe) = &mut self.prober.current else { return };
         probe.ask_at = None;
         let (target, address, seq) = (probe.target, probe.address, probe.seq);
-        let helpers = self.pick(self.config.indirect_probes, &[target]);
+        let helpers = self.pick(INDIRECT_PROBES, &[target]);
         if let Some(probe) = &mut self.prober.current {
             probe.asked = u32::try_from(helpers.len()).unwrap_or(u32::MAX);
         }

@@ -7,7 +7,7 @@ use core::time::Duration;
 
 /// The timeout's position between minimum and maximum, in thousandths. Indexed by the expected and the actual number of
 /// further witnesses: 1 − log(witnesses + 1) / log(expected + 1).
-const LEFT: [[u32; 4]; 4] = [[0, 0, 0, 0], [1_000, 0, 0, 0], [1_000, 369, 0, 0], [1_000, 500, 208, 0]];
+const LEFT: [[u32; 3]; 3] = [[0, 0, 0], [1_000, 0, 0], [1_000, 369, 0]];
 
 /// The maximum timeout in a small cluster, as a multiple of the minimum. It is short, because the only possible witness
 /// may be dead too. But a node that hears nothing must be declared dead before it declares a healthy node dead.
@@ -32,14 +32,8 @@ pub(crate) struct Suspicion {
 
 impl Suspicion {
     /// `others` is the number of members that could confirm the suspicion.
-    pub(crate) fn new(
-        from: NodeId,
-        others: usize,
-        factor: u32,
-        (shortest, longest): (Duration, Duration),
-        now: Instant,
-    ) -> Self {
-        let wanted = (factor.saturating_sub(2) as usize).min(LEFT.len() - 1);
+    pub(crate) fn new(from: NodeId, others: usize, (shortest, longest): (Duration, Duration), now: Instant) -> Self {
+        let wanted = LEFT.len() - 1;
         let expected = wanted.min(others);
         let longest = if others < wanted { longest.min(shortest * FEW_WITNESSES_FACTOR) } else { longest };
         let (witnesses, ask_at) = (alloc::vec![from], now + shortest / 2);
@@ -87,7 +81,7 @@ mod tests {
     #[test]
     fn witnesses_shorten_it_and_each_counts_once() {
         let span = (Duration::from_secs(1), Duration::from_secs(6));
-        let mut suspicion = Suspicion::new(NodeId(1), 10, 4, span, at(0));
+        let mut suspicion = Suspicion::new(NodeId(1), 10, span, at(0));
         assert_eq!(suspicion.deadline(), at(6_000));
         assert!(!suspicion.add_witness(NodeId(1), at(0)));
         assert!(suspicion.add_witness(NodeId(2), at(0)));
@@ -103,7 +97,7 @@ mod tests {
     fn a_verdict_shortens_it_but_never_into_the_past() {
         let span = (Duration::from_secs(1), Duration::from_secs(6));
         for (heard, deadline) in [(500, 1_000), (3_000, 3_000)] {
-            let mut suspicion = Suspicion::new(NodeId(1), 10, 4, span, at(0));
+            let mut suspicion = Suspicion::new(NodeId(1), 10, span, at(0));
             suspicion.confirm(at(heard));
             assert_eq!(suspicion.deadline(), at(deadline));
         }
@@ -112,12 +106,12 @@ mod tests {
     #[test]
     fn where_nobody_else_could_be_a_witness_it_is_short() {
         let span = (Duration::from_secs(1), Duration::from_secs(6));
-        assert_eq!(Suspicion::new(NodeId(1), 0, 4, span, at(0)).deadline(), at(1_000));
+        assert_eq!(Suspicion::new(NodeId(1), 0, span, at(0)).deadline(), at(1_000));
     }
 
     #[test]
     fn the_only_possible_witness_halves_it() {
-        let mut suspicion = Suspicion::new(NodeId(1), 1, 4, (Duration::from_secs(1), Duration::from_secs(6)), at(0));
+        let mut suspicion = Suspicion::new(NodeId(1), 1, (Duration::from_secs(1), Duration::from_secs(6)), at(0));
         assert_eq!(suspicion.deadline(), at(2_000));
         assert!(suspicion.add_witness(NodeId(2), at(0)));
         assert_eq!(suspicion.deadline(), at(1_000));

@@ -1,6 +1,6 @@
 //! The SWIM state machine: its state, inputs and timers.
 
-use crate::config::Config;
+use crate::config::{Config, GOSSIP_FANOUT, HEAL_INTERVAL, HEAL_INTERVAL_MAX, SYNC_INTERVAL, transmissions};
 use crate::effect::{Effect, Event};
 use crate::gossip::Gossip;
 use crate::heal::Healing;
@@ -77,7 +77,6 @@ impl Swim {
     /// Creates a node with an empty member table. `me` has the first incarnation of its start. `remembered` are the
     /// [`Self::peers`] of an earlier process.
     pub fn new(config: Config, me: Announcement, remembered: Vec<Peer>, rng: Prng, now: Instant) -> Self {
-        let next_sync = now + config.sync_interval;
         Self {
             prober: Prober::new(now),
             config,
@@ -94,7 +93,7 @@ impl Swim {
             seeds: Vec::new(),
             remembered,
             next_gossip: now,
-            next_sync,
+            next_sync: now + SYNC_INTERVAL,
             next_housekeeping: now + HOUSEKEEPING,
             effects: VecDeque::new(),
             records: Records::default(),
@@ -279,7 +278,7 @@ impl Swim {
             self.next_gossip = now + self.config.gossip_interval;
         }
         if self.next_sync <= now {
-            self.next_sync = now + self.config.sync_interval / 2 + self.jitter(self.config.sync_interval);
+            self.next_sync = now + SYNC_INTERVAL / 2 + self.jitter(SYNC_INTERVAL);
             self.send_digest();
         }
         if self.next_housekeeping <= now {
@@ -287,7 +286,7 @@ impl Swim {
             self.expire_members(now);
         }
         self.refresh_healing(now);
-        for address in self.healing.due(now, self.config.heal_interval_max, &mut self.rng) {
+        for address in self.healing.due(now, HEAL_INTERVAL_MAX, &mut self.rng) {
             let table = self.table(true);
             self.send(None, address, table);
         }
@@ -323,7 +322,7 @@ impl Swim {
     }
 
     fn spread(&mut self) {
-        let targets = self.pick(self.config.gossip_fanout, &[]);
+        let targets = self.pick(GOSSIP_FANOUT, &[]);
         for (id, address) in targets {
             self.send(Some(id), address, Body::Gossip);
         }
@@ -392,7 +391,7 @@ impl Swim {
             .chain(dead.map(|member| member.announcement.address))
             .filter(|address| *address != self.me.address && !self.addresses.contains_key(address))
             .collect();
-        self.healing.set(&wanted, now, self.config.heal_interval);
+        self.healing.set(&wanted, now, HEAL_INTERVAL);
     }
 
     /// Handles a received message.
@@ -491,7 +490,7 @@ impl Swim {
     /// Sends a message with as many rumours as fit, starting with any that the receiver must learn about itself.
     pub(crate) fn send(&mut self, to: Option<NodeId>, address: SocketAddr, body: Body) {
         let first = to.and_then(|to| self.verdict(to, address));
-        let most = self.config.transmissions(self.present());
+        let most = transmissions(self.present());
         let mut message = Message { from: self.me.id, address: self.me.address, to, body, rumours: Vec::new() };
         if !message.is_bulk() {
             message.rumours = self.gossip.select(first, most, limits::RUMOURS_PER_MESSAGE);

@@ -1,6 +1,6 @@
 //! Exact effects of one machine.
 
-use crate::{Answer, Ballot, ClusterGenesis, Config, Draft, Effect, Founding, Ledger, Question, Reply, Seat, Vote};
+use crate::{Answer, Ballot, ClusterGenesis, Draft, Effect, Founding, Ledger, Question, Reply, Seat, Vote};
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{ClusterId, NodeId};
@@ -22,7 +22,7 @@ const fn ballot(round: u64, node: u64) -> Ballot {
 /// A machine of a list of seeds, with what it does first left out.
 fn machine(ledger: Ledger, seats: &[Seat]) -> Founding {
     let draft = Draft { cluster: ClusterId(77), seed: 78, ranges: 9 };
-    let mut machine = Founding::new(Config::default(), ME, ledger, seats.len(), draft, Prng::new(1), START);
+    let mut machine = Founding::new(Duration::ZERO, ME, ledger, seats.len(), draft, Prng::new(1), START);
     for (at, seat) in seats.iter().enumerate() {
         machine.set_seat(at, *seat, START);
     }

@@ -1,6 +1,6 @@
 //! Nodes, the network between them, and what must hold at every moment: see [`World::check`].
 
-use crate::{Ballot, ClusterGenesis, Config, Draft, Effect, Founding, Ledger, Question, Reply, Seat};
+use crate::{Ballot, ClusterGenesis, Draft, Effect, Founding, Ledger, Question, Reply, Seat};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -110,7 +110,7 @@ impl World {
             ranges: node as u16 + 1,
         };
         let (disk, rng) = (self.nodes[node].disk.clone(), Prng::new(self.rng.next_u64()));
-        let mut machine = Founding::new(Config::default(), Self::id(node), disk, self.seeds, draft, rng, self.now);
+        let mut machine = Founding::new(Duration::ZERO, Self::id(node), disk, self.seeds, draft, rng, self.now);
         for seat in 0..self.seeds {
             machine.set_seat(seat, if seat == node { Seat::Mine } else { Seat::Elsewhere }, self.now);
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub const FAULTY: Duration = Duration::from_secs(40);
 
 /// Deadline after healing for all nodes to see each other alive. A node that was unreachable for long is probed rarely
-/// (bifro-swim's `heal_interval_max` is 15 s).
+/// (bifro-swim's `HEAL_INTERVAL_MAX` is 15 s).
 pub const MEMBERS_WITHIN: Duration = Duration::from_secs(20);
 
 /// Deadline after healing for every range to have one leader that all nodes know.
