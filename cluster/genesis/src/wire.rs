@@ -1,23 +1,9 @@
 //! The encoding of requests and replies: unaligned rkyv archives, validated on every read.
 
-use crate::ledger::{ClusterGenesis, Vote};
+use crate::ledger::Vote;
 use crate::message::{Answer, Question, Reply};
-use alloc::string::{String, ToString};
-use core::fmt;
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
-
-/// The bytes are not a valid request or reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Malformed(String);
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not a message about a cluster's genesis: {}", self.0)
-    }
-}
-
-impl core::error::Error for Malformed {}
 
 /// Encodes a request; at most [`crate::limits::MESSAGE_BYTES`].
 ///
@@ -35,45 +21,30 @@ pub fn encode_reply(reply: &Reply) -> AlignedVec {
     rkyv::to_bytes::<rancor::Error>(reply).expect("plain values can be archived")
 }
 
-/// Decodes a request.
-///
-/// # Errors
-/// If the encoding or the value in it is invalid.
-pub fn decode_question(bytes: &[u8]) -> Result<Question, Malformed> {
-    let question = rkyv::from_bytes::<Question, rancor::Error>(bytes).map_err(|error| Malformed(error.to_string()))?;
-    let value = match &question {
-        Question::Accept { vote } => Some(&vote.value),
-        Question::Ask | Question::Prepare { .. } => None,
+/// Decodes a request. `None` if the encoding or the value in it is invalid.
+pub fn decode_question(bytes: &[u8]) -> Option<Question> {
+    let question = rkyv::from_bytes::<Question, rancor::Error>(bytes).ok()?;
+    let is_valid = match &question {
+        Question::Accept { vote } => vote.value.is_valid(),
+        Question::Ask | Question::Prepare { .. } => true,
     };
-    check(value)?;
-    Ok(question)
+    is_valid.then_some(question)
 }
 
-/// Decodes a reply.
-///
-/// # Errors
-/// If the encoding or the value in it is invalid.
-pub fn decode_reply(bytes: &[u8]) -> Result<Reply, Malformed> {
-    let reply = rkyv::from_bytes::<Reply, rancor::Error>(bytes).map_err(|error| Malformed(error.to_string()))?;
-    let value = match &reply.answer {
-        Answer::Decided(value) | Answer::Promise { accepted: Some(Vote { value, .. }), .. } => Some(value),
-        _ => None,
+/// Decodes a reply. `None` if the encoding or the value in it is invalid.
+pub fn decode_reply(bytes: &[u8]) -> Option<Reply> {
+    let reply = rkyv::from_bytes::<Reply, rancor::Error>(bytes).ok()?;
+    let is_valid = match &reply.answer {
+        Answer::Decided(value) | Answer::Promise { accepted: Some(Vote { value, .. }), .. } => value.is_valid(),
+        _ => true,
     };
-    check(value)?;
-    Ok(reply)
-}
-
-fn check(value: Option<&ClusterGenesis>) -> Result<(), Malformed> {
-    match value.is_none_or(ClusterGenesis::is_valid) {
-        true => Ok(()),
-        false => Err(Malformed("its value is not a valid proposal".to_string())),
-    }
+    is_valid.then_some(reply)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Ballot;
+    use crate::{Ballot, ClusterGenesis};
     use alloc::{format, vec};
     use bifro_core::ids::{ClusterId, NodeId};
 
@@ -82,10 +53,10 @@ mod tests {
         let value = ClusterGenesis { cluster: ClusterId(1), seed: 2, ranges: 3, founders: vec![NodeId(4), NodeId(5)] };
         let vote = |value: &ClusterGenesis| Vote { ballot: Ballot { round: 6, node: 7 }, value: value.clone() };
         let question = Question::Accept { vote: vote(&value) };
-        assert_eq!(decode_question(&encode_question(&question)), Ok(question));
+        assert_eq!(decode_question(&encode_question(&question)), Some(question));
         let answer = Answer::Promise { ballot: Ballot { round: 8, node: 9 }, accepted: Some(vote(&value)) };
         let reply = Reply { from: NodeId(1), answer };
-        assert_eq!(decode_reply(&encode_reply(&reply)), Ok(reply));
+        assert_eq!(decode_reply(&encode_reply(&reply)), Some(reply));
         for wrong in [
             ClusterGenesis { cluster: ClusterId(0), ..value.clone() },
             ClusterGenesis { ranges: 0, ..value.clone() },
@@ -93,11 +64,11 @@ mod tests {
             ClusterGenesis { founders: vec![NodeId(5), NodeId(4)], ..value.clone() },
             ClusterGenesis { founders: vec![NodeId(4), NodeId(4)], ..value.clone() },
         ] {
-            assert!(decode_question(&encode_question(&Question::Accept { vote: vote(&wrong) })).is_err(), "{wrong:?}");
+            assert!(decode_question(&encode_question(&Question::Accept { vote: vote(&wrong) })).is_none(), "{wrong:?}");
             let reply = Reply { from: NodeId(1), answer: Answer::Decided(wrong) };
-            assert!(decode_reply(&encode_reply(&reply)).is_err(), "{reply:?}");
+            assert!(decode_reply(&encode_reply(&reply)).is_none(), "{reply:?}");
         }
-        assert!(decode_reply(b"").is_err());
+        assert!(decode_reply(b"").is_none());
     }
 
     #[test]
@@ -108,7 +79,7 @@ mod tests {
         let questions = [Question::Ask, Question::Prepare { ballot }, Question::Accept { vote: vote.clone() }];
         let questions = questions.map(|question| encode_question(&question).into_vec());
         crate::recorded::check("genesis-questions", &questions, |bytes| {
-            let question = decode_question(bytes).ok()?;
+            let question = decode_question(bytes)?;
             Some((format!("{question:?}"), encode_question(&question).into_vec()))
         });
         let answers = [
@@ -122,7 +93,7 @@ mod tests {
         ];
         let replies = answers.map(|answer| encode_reply(&Reply { from: NodeId(1), answer }).into_vec());
         crate::recorded::check("genesis-replies", &replies, |bytes| {
-            let reply = decode_reply(bytes).ok()?;
+            let reply = decode_reply(bytes)?;
             Some((format!("{reply:?}"), encode_reply(&reply).into_vec()))
         });
     }

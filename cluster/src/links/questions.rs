@@ -4,7 +4,7 @@ use super::{Links, NoLink};
 use crate::calls::{CALL_BYTES_MAX, CALLS_MAX};
 use crate::frame::{self, Kind};
 use crate::hello::Standing;
-use bifro_genesis::{Answer, Question, Reply};
+use bifro_genesis::{Answer, Question, Reply, wire};
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Links {
         let made = timeout(QUESTION_DIAL, self.connect(address, self.greeting(Standing::Asks))).await;
         let made = made.map_or_else(|_| Err("no answer".to_owned()), |made| made.map_err(NoLink::into_text));
         let (connection, _) = made.inspect_err(|_| self.0.metrics.connects_failed.add(1))?;
-        let frame = frame::wrap(Kind::Question, &bifro_genesis::wire::encode_question(question));
+        let frame = frame::wrap(Kind::Question, &wire::encode_question(question));
         let exchange = timeout(QUESTION, async {
             let (mut send, mut receive) = connection.open_bi().await.map_err(|error| error.to_string())?;
             send.write_all(&frame).await.map_err(|error| error.to_string())?;
@@ -42,10 +42,8 @@ impl Links {
         });
         let reply = exchange.await.unwrap_or_else(|_| Err("no answer".to_owned()));
         connection.close(VarInt::from_u32(0), b"answered");
-        let payload = reply?;
-        let payload = frame::unwrap(Kind::Reply, &payload)
-            .ok_or("its answer cannot be read: check that the versions of the nodes are compatible")?;
-        bifro_genesis::wire::decode_reply(payload).map_err(|error| error.to_string())
+        let reply = frame::unwrap(Kind::Reply, &reply?).and_then(wire::decode_reply);
+        reply.ok_or_else(|| "its answer cannot be read: check that the versions of the nodes are compatible".to_owned())
     }
 
     pub(super) async fn ask_caller(self, address: SocketAddr) {
@@ -72,14 +70,13 @@ impl Links {
         if let Some(call) = frame::unwrap(Kind::Call, &frame) {
             return self.0.calls.serve(self.0.me, call, send).await;
         }
-        let question = frame::unwrap(Kind::Question, &frame);
-        let Some(question) = question.and_then(|payload| bifro_genesis::wire::decode_question(payload).ok()) else {
+        let Some(question) = frame::unwrap(Kind::Question, &frame).and_then(wire::decode_question) else {
             return self.0.metrics.messages_malformed.add(1);
         };
         let (answer, answered) = oneshot::channel();
         let _ = self.0.ports.questions.send(Asked { question, answer }).await;
         let reply = answered.await.unwrap_or(Reply { from: self.0.me, answer: Answer::NoVote });
         // The asker may have given up.
-        let _ = send.write_all(&frame::wrap(Kind::Reply, &bifro_genesis::wire::encode_reply(&reply))).await;
+        let _ = send.write_all(&frame::wrap(Kind::Reply, &wire::encode_reply(&reply))).await;
     }
 }
