@@ -100,12 +100,16 @@ pub struct Handle {
 impl Handle {
     /// Runs `change` on the underlay's thread. Returns false if `change` does, or if the underlay has stopped.
     pub async fn with_swim(&self, change: SwimChange) -> bool {
-        self.request(|done| Request::Swim(change, done)).await
+        self.request(|agent, done| {
+            let is_changed = change(&mut agent.swim, agent.clock.now());
+            let _ = done.send(is_changed);
+        })
+        .await
     }
 
-    async fn request(&self, request: impl FnOnce(Done) -> Request) -> bool {
+    async fn request(&self, request: impl FnOnce(&mut Agent, Done) + Send + 'static) -> bool {
         let (done, outcome) = oneshot::channel();
-        self.requests.send(request(done)).await.is_ok() && outcome.await.unwrap_or_default()
+        self.requests.send(Box::new(|agent| request(agent, done))).await.is_ok() && outcome.await.unwrap_or_default()
     }
 
     /// Removes a member that is dead or has left. If expelled, it can never rejoin ([`Swim::remove`]). Returns false if
@@ -122,13 +126,13 @@ impl Handle {
     /// Updates this node's record. Blocks while the request queue is full, so do not call it from an async task.
     pub fn set_place(&self, place: String) {
         // Fails only if the underlay has stopped.
-        let _ = self.requests.blocking_send(Request::Place(place));
+        let _ = self.requests.blocking_send(Box::new(|agent| agent.describe(place, agent.level)));
     }
 
     /// Announces a new feature level of this node.
     pub async fn set_level(&self, level: FeatureLevel) {
         // Fails only if the underlay has stopped.
-        let _ = self.requests.send(Request::Level(level)).await;
+        let _ = self.requests.send(Box::new(move |agent| agent.describe(agent.place.clone(), level))).await;
     }
 
     /// Makes all nodes refuse the previous release from now on. Returns false if that cannot be recorded.
@@ -139,13 +143,13 @@ impl Handle {
     /// Starts or ends the drain of this node, and waits until the view shows that. Returns false if the underlay has
     /// stopped.
     pub async fn set_draining(&self, is_draining: bool) -> bool {
-        self.request(|done| Request::Drain(is_draining, done)).await
+        self.request(move |agent, done| agent.set_draining(is_draining, done)).await
     }
 
     /// Calls [`Settings::end`], if this node is draining and has not done so before.
     pub async fn end_if_draining(&self) {
         // Fails only if the underlay has stopped.
-        let _ = self.requests.send(Request::End).await;
+        let _ = self.requests.send(Box::new(Agent::end_if_draining)).await;
     }
 
     /// Sends a request to the [`Settings::calls`] of another node, once. Without an answer in time, the request may
@@ -164,19 +168,8 @@ pub type SwimChange = Box<dyn FnOnce(&mut Swim, Instant) -> bool + Send>;
 /// Receives the outcome of a request. Its caller may have given up.
 type Done = oneshot::Sender<bool>;
 
-/// A request from a [`Handle`].
-enum Request {
-    /// See [`Handle::with_swim`].
-    Swim(SwimChange, Done),
-    /// See [`Handle::set_place`].
-    Place(String),
-    /// See [`Handle::set_level`].
-    Level(FeatureLevel),
-    /// See [`Handle::set_draining`].
-    Drain(bool, Done),
-    /// See [`Handle::end_if_draining`].
-    End,
-}
+/// A request from a [`Handle`], which runs on the underlay's thread.
+type Request = Box<dyn FnOnce(&mut Agent) + Send>;
 
 /// The running underlay. Dropping it stops it without notifying peers; see [`Self::leave`].
 pub struct Underlay {
@@ -331,7 +324,7 @@ impl Agent {
                     self.swim.leave();
                     self.leaves_by = Some(self.clock.now() + LEAVE_TIMEOUT);
                 }
-                Some(request) = asked.recv() => self.handle_request(request),
+                Some(request) = asked.recv() => request(self),
                 Some((is_draining, done)) = persisted.recv() => {
                     self.swim.set_draining(is_draining);
                     // The caller reads the view next.
@@ -390,28 +383,23 @@ impl Agent {
         }
     }
 
-    fn handle_request(&mut self, request: Request) {
-        let is_draining = self.swim.me().duties.is_draining;
-        match request {
-            Request::Swim(change, done) => {
-                let is_changed = change(&mut self.swim, self.clock.now());
-                let _ = done.send(is_changed);
-            }
-            Request::Place(place) => {
-                self.place = place;
-                self.swim.describe(&self.place, self.level);
-            }
-            Request::Level(level) => {
-                self.level = level;
-                self.swim.describe(&self.place, level);
-            }
-            Request::Drain(wanted, done) if wanted == is_draining => _ = done.send(true),
-            Request::Drain(wanted, done) => self.persister.persist_draining(wanted, done),
-            Request::End if is_draining && !self.is_ending => {
-                self.is_ending = true;
-                (self.end)();
-            }
-            Request::End => {}
+    fn describe(&mut self, place: String, level: FeatureLevel) {
+        self.swim.describe(&place, level);
+        (self.place, self.level) = (place, level);
+    }
+
+    fn set_draining(&self, is_draining: bool, done: Done) {
+        if is_draining == self.swim.me().duties.is_draining {
+            let _ = done.send(true);
+        } else {
+            self.persister.persist_draining(is_draining, done);
+        }
+    }
+
+    fn end_if_draining(&mut self) {
+        if self.swim.me().duties.is_draining && !self.is_ending {
+            self.is_ending = true;
+            (self.end)();
         }
     }
 

@@ -52,10 +52,9 @@ const REFUSED: u32 = 1;
 /// Close code: the peer belongs to another cluster.
 const FOREIGN_CLUSTER: u32 = 2;
 
-/// An encoded message to send.
+/// A message to send.
 struct Outgoing {
-    kind: Kind,
-    message: Bytes,
+    frame: Bytes,
     /// Send it on its own stream, not as a datagram.
     bulk: bool,
 }
@@ -218,22 +217,19 @@ impl Links {
 
     /// Sends a message, or drops it. The membership protocol tolerates loss.
     pub(crate) fn send(&self, address: SocketAddr, message: &Message) {
-        let (bulk, message) = (message.is_bulk(), Bytes::from_owner(wire::encode(message)));
-        self.post(address, Outgoing { kind: Kind::Membership, message, bulk });
+        self.post(address, Kind::Membership, &wire::encode(message), message.is_bulk());
     }
 
     pub(crate) fn send_health(&self, address: SocketAddr, message: &bifro_health::Message) {
-        self.post(address, Outgoing { kind: Kind::Health, message: message.encode().into(), bulk: false });
+        self.post(address, Kind::Health, &message.encode(), false);
     }
 
     pub(crate) fn report_full_network(&self, address: SocketAddr, nonce: u64) {
-        self.post(
-            address,
-            Outgoing { kind: Kind::FullNetwork, message: Bytes::from_owner(nonce.to_le_bytes()), bulk: false },
-        );
+        self.post(address, Kind::FullNetwork, &nonce.to_le_bytes(), false);
     }
 
-    fn post(&self, address: SocketAddr, outgoing: Outgoing) {
+    fn post(&self, address: SocketAddr, kind: Kind, message: &[u8], bulk: bool) {
+        let outgoing = Outgoing { frame: frame::wrap(kind, message).into(), bulk };
         let mut links = self.links();
         let link = links.entry(address).or_default();
         if let Some(connection) = link.open.as_ref().filter(|open| open.close_reason().is_none()) {
@@ -274,12 +270,11 @@ impl Links {
         self.0.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn transmit(&self, connection: Connection, outgoing: Outgoing) {
+    fn transmit(&self, connection: Connection, Outgoing { frame, bulk }: Outgoing) {
         let metrics = self.0.metrics.clone();
-        let frame = Bytes::from(frame::wrap(outgoing.kind, &outgoing.message));
         metrics.messages_sent.add(1);
         metrics.sent_bytes.add(frame.len() as u64);
-        if !outgoing.bulk {
+        if !bulk {
             if connection.send_datagram(frame).is_err() {
                 metrics.messages_dropped.add(1);
             }
