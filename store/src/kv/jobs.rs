@@ -38,12 +38,12 @@ pub(super) enum Work {
 }
 
 /// A job.
-pub(super) struct Job {
-    pub(super) space: SpaceId,
-    pub(super) work: Work,
+struct Job {
+    space: SpaceId,
+    work: Work,
     /// The space's finished commits. A read reports how many of them it is sure to have seen.
-    pub(super) commits: Arc<AtomicU64>,
-    pub(super) done_queue: Arc<DoneQueue>,
+    commits: Arc<AtomicU64>,
+    done_queue: Arc<DoneQueue>,
 }
 
 /// A finished job, to be given to [`super::KvSpace::complete`] of its space.
@@ -287,8 +287,8 @@ impl JobRunner {
     }
 
     /// Where spaces put their jobs.
-    pub(super) fn queue(&self) -> JobQueue {
-        JobQueue { queues: self.queues.clone() }
+    pub(super) fn queue(&self, wake: Wake) -> JobQueue {
+        JobQueue { queues: self.queues.clone(), done_queue: Arc::new(DoneQueue { done: SegQueue::new(), wake }) }
     }
 
     /// Runs the oldest waiting job, reads first, transfers last. False if there is none. With threads there mostly is
@@ -323,14 +323,15 @@ impl Drop for JobRunner {
     }
 }
 
-/// Submits jobs. Cheap to clone, one per space.
+/// Submits the jobs of one shard, and holds their answers. Cheap to clone, one per space.
 #[derive(Clone)]
 pub(super) struct JobQueue {
     queues: Arc<Queues>,
+    pub(super) done_queue: Arc<DoneQueue>,
 }
 
 impl JobQueue {
-    pub(super) fn push(&self, job: Job) {
-        self.queues.push(job);
+    pub(super) fn push(&self, space: SpaceId, work: Work, commits: Arc<AtomicU64>) {
+        self.queues.push(Job { space, work, commits, done_queue: self.done_queue.clone() });
     }
 }

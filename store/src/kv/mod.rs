@@ -56,8 +56,7 @@ pub use transfer::{InstallStep, KvSnapshot, Transfer};
 
 use crate::fatal::{Fatal, Wake};
 use bifro_core::time::Instant;
-use crossbeam_queue::SegQueue;
-use jobs::{DoneQueue, JobQueue};
+use jobs::JobQueue;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -96,11 +95,10 @@ impl KvEngine {
 
     /// Creates a shard's handle. `wake` is called whenever [`KvShard::poll`] has something new.
     pub fn shard(&self, wake: Wake, limits: SpaceLimits) -> KvShard {
-        let done_queue = Arc::new(DoneQueue { done: SegQueue::new(), wake });
-        let (base, queue) = (self.base.clone(), self.runner.queue());
+        let (base, queue) = (self.base.clone(), self.runner.queue(wake));
         self.shards.fetch_add(1, Ordering::Relaxed);
         let (shards, metrics, measure_at) = (self.shards.clone(), Arc::default(), Instant::default());
-        KvShard { base, queue, done_queue, limits, shards, metrics, measure_at, engine_bytes_max: u64::MAX }
+        KvShard { base, queue, limits, shards, metrics, measure_at, engine_bytes_max: u64::MAX }
     }
 }
 
@@ -108,7 +106,6 @@ impl KvEngine {
 pub struct KvShard {
     base: Arc<dyn KvBase>,
     queue: JobQueue,
-    done_queue: Arc<DoneQueue>,
     limits: SpaceLimits,
     /// How many share the base.
     shards: Arc<AtomicU64>,
@@ -126,8 +123,7 @@ impl KvShard {
     /// An error of the base.
     pub fn open(&self, id: SpaceId) -> Result<KvSpace, KvError> {
         let state = self.base.state(id)?;
-        let (queue, done_queue, metrics) = (self.queue.clone(), self.done_queue.clone(), self.metrics.clone());
-        Ok(KvSpace::new(id, state, self.limits.clone(), queue, done_queue, metrics))
+        Ok(KvSpace::new(id, state, self.limits.clone(), self.queue.clone(), self.metrics.clone()))
     }
 
     /// A page of a space, read on this thread: for the start, at which all shards read side by side.
@@ -147,13 +143,13 @@ impl KvShard {
 
     /// Appends finished jobs to `out`, each for [`KvSpace::complete`] of its space.
     pub fn poll(&self, out: &mut Vec<KvDone>) {
-        out.extend(std::iter::from_fn(|| self.done_queue.done.pop()));
+        out.extend(std::iter::from_fn(|| self.queue.done_queue.done.pop()));
     }
 
     /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
     #[inline]
     pub fn is_quiet(&self) -> bool {
-        self.done_queue.done.is_empty()
+        self.queue.done_queue.done.is_empty()
     }
 
     pub(crate) const fn set_memory_budget(&mut self, bytes: u64) {

@@ -16,7 +16,7 @@
 
 use super::base::{Page, Scan, SpaceId, SpaceState};
 use super::error::KvError;
-use super::jobs::{Answer, DoneQueue, Job, JobQueue, KvDone, Work};
+use super::jobs::{Answer, JobQueue, KvDone, Work};
 use super::metrics::KvMetrics;
 use super::scans;
 use super::transfer::KvSnapshot;
@@ -98,7 +98,6 @@ pub struct KvSpace {
     commits_seen: u64,
     reads: HashMap<u64, Read>,
     queue: JobQueue,
-    done_queue: Arc<DoneQueue>,
     metrics: Arc<KvMetrics>,
 }
 
@@ -108,27 +107,12 @@ impl KvSpace {
         base: SpaceState,
         limits: SpaceLimits,
         queue: JobQueue,
-        done_queue: Arc<DoneQueue>,
         metrics: Arc<KvMetrics>,
     ) -> Self {
         let (applied, is_rested) = (base.applied, !base.is_inhabited);
         let (commits, reads, active) = Default::default();
         let frozen = None;
-        Self {
-            id,
-            limits,
-            active,
-            applied,
-            frozen,
-            base,
-            is_rested,
-            commits,
-            commits_seen: 0,
-            reads,
-            queue,
-            done_queue,
-            metrics,
-        }
+        Self { id, limits, active, applied, frozen, base, is_rested, commits, commits_seen: 0, reads, queue, metrics }
     }
 
     /// Which space.
@@ -260,12 +244,7 @@ impl KvSpace {
     }
 
     fn push(&self, work: Work) {
-        self.queue.push(Job {
-            space: self.id,
-            work,
-            commits: self.commits.clone(),
-            done_queue: self.done_queue.clone(),
-        });
+        self.queue.push(self.id, work, self.commits.clone());
     }
 
     /// Begins a checkpoint of everything applied so far, with a small record of the owner's. [`Outcome::Checkpointed`]

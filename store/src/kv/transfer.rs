@@ -4,7 +4,7 @@
 use super::KvShard;
 use super::base::{KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId};
 use super::error::KvError;
-use super::jobs::{Answer, Job, KvDone, Work};
+use super::jobs::{Answer, KvDone, Work};
 use std::sync::Arc;
 
 /// Pairs of a chunk at most, whatever their size.
@@ -62,7 +62,7 @@ impl KvShard {
     }
 
     fn push_transfer(&self, space: SpaceId, work: Work) {
-        self.queue.push(Job { space, work, commits: Arc::default(), done_queue: self.done_queue.clone() });
+        self.queue.push(space, work, Arc::default());
     }
 }
 
