@@ -4,7 +4,7 @@
 use crate::wal::{Record, WalEntry};
 use bifro_core::ids::NodeId;
 use bifro_raft::{Entry, EntryKind, HardState, Index, LogId, Membership, SnapshotMeta, Term};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 /// The id of the entry that precedes the log's first entry, after compaction.
 pub(super) const LOG_START: Record = Record(1);
@@ -90,7 +90,7 @@ pub(super) fn write_meta(bytes: Vec<u8>, meta: &SnapshotMeta) -> Vec<u8> {
 
 pub(super) fn read_meta(bytes: &[u8]) -> Option<SnapshotMeta> {
     let mut reader = Reader(bytes);
-    let meta = reader.meta()?;
+    let meta = SnapshotMeta { last: reader.log_id()?, membership: reader.membership()? };
     reader.ended().then_some(meta)
 }
 
@@ -112,29 +112,21 @@ impl<'a> Reader<'a> {
         self.0.is_empty()
     }
 
-    pub(super) fn rest(&mut self) -> &'a [u8] {
+    fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
     /// Reads a byte string with a four-byte length prefix.
     pub(super) fn sized(&mut self) -> Option<&'a [u8]> {
-        let len = self.u32()? as usize;
-        let (head, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        Some(head)
+        let len = self.0.try_get_u32_le().ok()?;
+        self.0.split_off(..len as usize)
     }
 
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (head, rest) = self.0.split_first_chunk::<N>()?;
-        self.0 = rest;
-        Some(*head)
+    fn u8(&mut self) -> Option<u8> {
+        self.0.try_get_u8().ok()
     }
 
-    pub(super) fn u8(&mut self) -> Option<u8> {
-        self.array().map(u8::from_le_bytes)
-    }
-
-    pub(super) fn bool(&mut self) -> Option<bool> {
+    fn bool(&mut self) -> Option<bool> {
         match self.u8()? {
             0 => Some(false),
             1 => Some(true),
@@ -142,25 +134,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
     pub(super) fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
+        self.0.try_get_u64_le().ok()
     }
 
-    pub(super) fn meta(&mut self) -> Option<SnapshotMeta> {
-        Some(SnapshotMeta { last: self.log_id()?, membership: self.membership()? })
-    }
-
-    pub(super) fn log_id(&mut self) -> Option<LogId> {
+    fn log_id(&mut self) -> Option<LogId> {
         Some(LogId { term: Term(self.u64()?), index: Index(self.u64()?) })
     }
 
     fn membership(&mut self) -> Option<Membership> {
         let mut nodes = || {
-            let count = u16::from_le_bytes(self.array()?);
+            let count = self.0.try_get_u16_le().ok()?;
             (0..count).map(|_| self.u64().map(NodeId)).collect::<Option<Vec<_>>>()
         };
         let membership = Membership { voters: nodes()?, outgoing: nodes()?, learners: nodes()? };
