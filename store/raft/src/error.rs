@@ -177,16 +177,6 @@ display_as!(ForceError, self, f, {
     Self::Installing => f.write_str("a snapshot is being received"),
     Self::NoMember => f.write_str("the replica is no longer a member"),
 });
-display_as!(Violation, self, f, {
-    Self::EntriesOutOfOrder => f.write_str("entries out of order"),
-    Self::TooManyEntries => f.write_str("too many entries"),
-    Self::MalformedMembership => f.write_str("malformed membership"),
-    Self::TwoLeaders { known } => write!(f, "a second leader beside {known}"),
-    Self::ContradictsCommitted { at } => write!(f, "contradicts the committed entry {}", at.0),
-    Self::ConfirmsBeyondLog { matched } => write!(f, "confirms {} beyond the end of the log", matched.0),
-    Self::NumberTooLarge => f.write_str("a term or an index is implausibly large"),
-    Self::FromSelf => f.write_str("a message from itself"),
-});
 display_as!(RestoreError, self, f, {
     Self::BeginsAfterCheckpoint { log_start } => write!(f, "the log begins after {log_start}, but the checkpoint is older"),
     Self::Gap { before } => write!(f, "the log has a gap before {before}"),

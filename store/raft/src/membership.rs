@@ -89,7 +89,7 @@ impl Membership {
 
     /// Whether the membership has a voter, is within the size limit, and meets the invariants of the type.
     pub fn is_well_formed(&self) -> bool {
-        let sorted = |nodes: &[NodeId]| nodes.windows(2).all(|pair| pair[0] < pair[1]);
+        let sorted = |nodes: &[NodeId]| nodes.is_sorted_by(|one, next| one < next);
         let apart = self.voters.iter().all(|voter| self.learners.binary_search(voter).is_err());
         let lists = [&self.voters, &self.outgoing, &self.learners];
         !self.voters.is_empty() && self.len() <= MEMBERS_MAX && lists.iter().all(|list| sorted(list)) && apart

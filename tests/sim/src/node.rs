@@ -176,7 +176,7 @@ impl Node {
         for refusal in refused {
             match refusal {
                 Undelivered::Violation { range, violation } => {
-                    panic!("{} to {} in {range}: {violation}", from, self.id())
+                    panic!("{} to {} in {range}: {violation:?}", from, self.id())
                 }
                 Undelivered::NoReplica { range, message } => {
                     // A leader has made this node a member, or a candidate needs its vote.
@@ -192,7 +192,7 @@ impl Node {
                     }
                     let result =
                         self.running().multi.input(range).expect("it is there now").handle_message(now, from, message);
-                    result.unwrap_or_else(|violation| panic!("{} to {} in {range}: {violation}", from, self.id()));
+                    result.unwrap_or_else(|violation| panic!("{} to {} in {range}: {violation:?}", from, self.id()));
                 }
             }
         }

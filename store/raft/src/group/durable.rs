@@ -21,11 +21,8 @@ impl Group {
         self.advance(now);
         assert!(write <= self.last_write, "only what was handed out can be durable");
         self.durable_write = self.durable_write.max(write);
-        while let Some(done) = self.writes.front().copied()
-            && done.write <= write
-        {
+        while let Some(done) = self.writes.pop_front_if(|pending| pending.write <= write) {
             self.log.mark_durable(done.last);
-            self.writes.pop_front();
         }
         self.count_own_vote();
         self.advance_commit();

@@ -19,8 +19,8 @@ pub(super) struct Leader {
     pub(super) round: Round,
     /// Rounds not yet confirmed, with the moment at which each began.
     pub(super) rounds: VecDeque<(Round, Instant)>,
-    /// The newest round that a quorum has answered, and when it began.
-    pub(super) confirmed: Option<(Round, Instant)>,
+    /// When the newest round began that a quorum has answered.
+    pub(super) confirmed: Option<Instant>,
     /// A peer must be probed again, in a new round.
     pub(super) needs_probe_round: bool,
     /// Heartbeats are due in this turn.
@@ -70,11 +70,8 @@ impl Leader {
 
     /// Records that a quorum has answered `round`.
     pub(super) fn confirm(&mut self, round: Round) {
-        while let Some(&oldest) = self.rounds.front()
-            && oldest.0 <= round
-        {
-            self.confirmed = Some(oldest);
-            self.rounds.pop_front();
+        while let Some((_, began)) = self.rounds.pop_front_if(|(oldest, _)| *oldest <= round) {
+            self.confirmed = Some(began);
         }
     }
 }

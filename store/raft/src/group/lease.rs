@@ -16,7 +16,7 @@ impl Group {
         if self.members.current().is_sole_voter(self.identity.node) {
             return true;
         }
-        let Some((_, began)) = leader.confirmed else { return false };
+        let Some(began) = leader.confirmed else { return false };
         let running = now.since(began) < self.config.lease() || self.is_planted(Mutation::EternalLease);
         running && !leader.lease_forfeited
     }

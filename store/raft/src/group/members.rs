@@ -55,8 +55,8 @@ impl MemberHistory {
 
     /// Marks the changes up to `index` as committed.
     pub(super) fn commit(&mut self, index: Index) {
-        while self.later.front().is_some_and(|(at, _)| *at <= index) {
-            self.committed = self.later.pop_front().expect("there is a front");
+        while let Some(change) = self.later.pop_front_if(|(at, _)| *at <= index) {
+            self.committed = change;
         }
     }
 }

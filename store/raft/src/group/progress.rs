@@ -251,10 +251,7 @@ struct Inflight {
 
 impl Inflight {
     fn free_through(&mut self, matched: Index) {
-        while let Some(&(last, bytes)) = self.messages.front()
-            && last <= matched
-        {
-            self.messages.pop_front();
+        while let Some((_, bytes)) = self.messages.pop_front_if(|(last, _)| *last <= matched) {
             self.bytes -= bytes;
         }
     }
