@@ -13,38 +13,55 @@ use alloc::vec::Vec;
 use bifro_core::message::QoS;
 use core::num::NonZeroU32;
 
-/// Property identifiers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[repr(u8)]
-#[expect(missing_docs, reason = "the names are those of the specification's table 2-4")]
-pub enum PropertyId {
-    PayloadFormatIndicator = 1,
-    MessageExpiryInterval = 2,
-    ContentType = 3,
-    ResponseTopic = 8,
-    CorrelationData = 9,
-    SubscriptionIdentifier = 11,
-    SessionExpiryInterval = 17,
-    AssignedClientIdentifier = 18,
-    ServerKeepAlive = 19,
-    AuthenticationMethod = 21,
-    AuthenticationData = 22,
-    RequestProblemInformation = 23,
-    WillDelayInterval = 24,
-    RequestResponseInformation = 25,
-    ResponseInformation = 26,
-    ServerReference = 28,
-    ReasonString = 31,
-    ReceiveMaximum = 33,
-    TopicAliasMaximum = 34,
-    TopicAlias = 35,
-    MaximumQos = 36,
-    RetainAvailable = 37,
-    UserProperty = 38,
-    MaximumPacketSize = 39,
-    WildcardSubscriptionAvailable = 40,
-    SubscriptionIdentifierAvailable = 41,
-    SharedSubscriptionAvailable = 42,
+macro_rules! property_ids {
+    ($($name:ident = $byte:literal, $type:ident;)*) => {
+        /// Property identifiers.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        #[repr(u8)]
+        #[expect(missing_docs, reason = "the names are those of the specification's table 2-4")]
+        pub enum PropertyId { $($name = $byte),* }
+
+        impl PropertyId {
+            /// The property with this identifier. Identifiers are variable byte integers, but all fit in one byte.
+            const fn from_byte(byte: u8) -> Option<Self> {
+                match byte { $($byte => Some(Self::$name),)* _ => None }
+            }
+
+            const fn value_type(self) -> ValueType {
+                match self { $(Self::$name => ValueType::$type),* }
+            }
+        }
+    };
+}
+
+property_ids! {
+    PayloadFormatIndicator = 1, Byte;
+    MessageExpiryInterval = 2, U32;
+    ContentType = 3, Str;
+    ResponseTopic = 8, Str;
+    CorrelationData = 9, Binary;
+    SubscriptionIdentifier = 11, VarInt;
+    SessionExpiryInterval = 17, U32;
+    AssignedClientIdentifier = 18, Str;
+    ServerKeepAlive = 19, U16;
+    AuthenticationMethod = 21, Str;
+    AuthenticationData = 22, Binary;
+    RequestProblemInformation = 23, Byte;
+    WillDelayInterval = 24, U32;
+    RequestResponseInformation = 25, Byte;
+    ResponseInformation = 26, Str;
+    ServerReference = 28, Str;
+    ReasonString = 31, Str;
+    ReceiveMaximum = 33, U16;
+    TopicAliasMaximum = 34, U16;
+    TopicAlias = 35, U16;
+    MaximumQos = 36, Byte;
+    RetainAvailable = 37, Byte;
+    UserProperty = 38, Pair;
+    MaximumPacketSize = 39, U32;
+    WildcardSubscriptionAvailable = 40, Byte;
+    SubscriptionIdentifierAvailable = 41, Byte;
+    SharedSubscriptionAvailable = 42, Byte;
 }
 
 /// Types that properties have.
@@ -60,68 +77,6 @@ enum ValueType {
 }
 
 impl PropertyId {
-    /// The property with this identifier. Identifiers are variable byte integers, but all fit in one byte.
-    const fn from_byte(byte: u8) -> Option<Self> {
-        Some(match byte {
-            1 => Self::PayloadFormatIndicator,
-            2 => Self::MessageExpiryInterval,
-            3 => Self::ContentType,
-            8 => Self::ResponseTopic,
-            9 => Self::CorrelationData,
-            11 => Self::SubscriptionIdentifier,
-            17 => Self::SessionExpiryInterval,
-            18 => Self::AssignedClientIdentifier,
-            19 => Self::ServerKeepAlive,
-            21 => Self::AuthenticationMethod,
-            22 => Self::AuthenticationData,
-            23 => Self::RequestProblemInformation,
-            24 => Self::WillDelayInterval,
-            25 => Self::RequestResponseInformation,
-            26 => Self::ResponseInformation,
-            28 => Self::ServerReference,
-            31 => Self::ReasonString,
-            33 => Self::ReceiveMaximum,
-            34 => Self::TopicAliasMaximum,
-            35 => Self::TopicAlias,
-            36 => Self::MaximumQos,
-            37 => Self::RetainAvailable,
-            38 => Self::UserProperty,
-            39 => Self::MaximumPacketSize,
-            40 => Self::WildcardSubscriptionAvailable,
-            41 => Self::SubscriptionIdentifierAvailable,
-            42 => Self::SharedSubscriptionAvailable,
-            _ => return None,
-        })
-    }
-
-    const fn value_type(self) -> ValueType {
-        match self {
-            Self::PayloadFormatIndicator
-            | Self::RequestProblemInformation
-            | Self::RequestResponseInformation
-            | Self::MaximumQos
-            | Self::RetainAvailable
-            | Self::WildcardSubscriptionAvailable
-            | Self::SubscriptionIdentifierAvailable
-            | Self::SharedSubscriptionAvailable => ValueType::Byte,
-            Self::ServerKeepAlive | Self::ReceiveMaximum | Self::TopicAliasMaximum | Self::TopicAlias => ValueType::U16,
-            Self::MessageExpiryInterval
-            | Self::SessionExpiryInterval
-            | Self::WillDelayInterval
-            | Self::MaximumPacketSize => ValueType::U32,
-            Self::SubscriptionIdentifier => ValueType::VarInt,
-            Self::ContentType
-            | Self::ResponseTopic
-            | Self::AssignedClientIdentifier
-            | Self::AuthenticationMethod
-            | Self::ResponseInformation
-            | Self::ServerReference
-            | Self::ReasonString => ValueType::Str,
-            Self::CorrelationData | Self::AuthenticationData => ValueType::Binary,
-            Self::UserProperty => ValueType::Pair,
-        }
-    }
-
     /// The server passes the property on to subscribers unaltered [MQTT5-3.3.2-4] [MQTT5-3.3.2-15] [MQTT5-3.3.2-16]
     /// [MQTT5-3.3.2-17] [MQTT5-3.3.2-20].
     const fn is_forwarded(self) -> bool {
