@@ -10,8 +10,8 @@ use super::congestion::control_congestion;
 use super::echo::Echo;
 use super::lane::{Blocks, PREFIX_BYTES, STREAMS};
 use super::limits::{
-    BLOCKED, CONNECTION_ID_BYTES, DATAGRAM_BYTES, INITIAL_RTT, LINK_QUEUE, SEND_BATCHES_PER_TURN, SEND_WINDOW_BYTES,
-    STREAM_WINDOW_BYTES, UNACKNOWLEDGED_PACKETS, UNPROVEN_WINDOW_BYTES, UNVALIDATED_LINKS,
+    BLOCKED, CONNECTION_ID_BYTES, DATAGRAM_BYTES, INITIAL_RTT, LINK_QUEUE, READ_BYTES_PER_TURN, SEND_BATCHES_PER_TURN,
+    SEND_WINDOW_BYTES, STREAM_WINDOW_BYTES, UNACKNOWLEDGED_PACKETS, UNPROVEN_WINDOW_BYTES, UNVALIDATED_LINKS,
 };
 use super::link::{CloseCause, Context, Link};
 use super::relay::{HEADER_BYTES, Header, Place, Ways};
@@ -285,7 +285,7 @@ impl Links {
         let mut arrivals = std::mem::take(&mut self.arrivals);
         let mut taken = 0;
         self.more_to_read = true;
-        while self.more_to_read && taken < self.config.limits.read_bytes_per_turn {
+        while self.more_to_read && taken < READ_BYTES_PER_TURN {
             self.more_to_read = self.socket.receive(&mut arrivals).unwrap_or_else(|error| {
                 tracing::debug!(address = %self.address, %error, "receiving from other nodes");
                 false

@@ -85,8 +85,6 @@ pub struct LinkLimits {
     pub message_bytes: usize,
     /// See [`UNPROVEN_LINKS`].
     pub unproven_links: usize,
-    /// See [`READ_BYTES_PER_TURN`].
-    pub read_bytes_per_turn: usize,
     /// See [`HANDSHAKE`].
     pub handshake: Duration,
     /// See [`LINK_KEEP_ALIVE`].
@@ -101,7 +99,6 @@ impl Default for LinkLimits {
             queued_bytes: QUEUED_BYTES,
             message_bytes: MESSAGE_BYTES,
             unproven_links: UNPROVEN_LINKS,
-            read_bytes_per_turn: READ_BYTES_PER_TURN,
             handshake: HANDSHAKE,
             keep_alive: LINK_KEEP_ALIVE,
             idle: LINK_IDLE,
