@@ -78,11 +78,7 @@ fn record(endpoint: &Endpoint, progress: &mut Progress<'_>, contents: &Contents)
         return Err(CtlError::Usage("this is the export of one tenant, and is not recorded as a backup".to_owned()));
     }
     let backup = Body(VerifiedBackup { began_at: super::flag("record", &contents.began_at)? });
-    match persist(progress, || endpoint.send(route::RecordBackup, &backup)) {
-        Err(CtlError::Problem { status: 404, .. }) => progress.note("not recorded: the node runs an older release"),
-        outcome => _ = outcome?,
-    }
-    Ok(())
+    persist(progress, || endpoint.send(route::RecordBackup, &backup)).map(drop)
 }
 
 impl BackupArgs {
@@ -409,22 +405,15 @@ fn note_paused(shell: &mut Shell<'_, '_>, tenant: Option<&str>) {
     }
 }
 
-/// A node whose release has no such route has no such items.
-fn first<T>(selected: Result<Vec<T>, CtlError>) -> Result<Option<T>, CtlError> {
-    match selected {
-        Err(CtlError::Problem { status: 404, .. }) => Ok(None),
-        selected => Ok(selected?.into_iter().next()),
-    }
-}
-
 fn first_filled_queue(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Option<String>, CtlError> {
     let query = QueuesQuery { tenant: tenant.map(str::to_owned) };
-    Ok(first(shell.select(ListQueues, query, 1, |it| it.messages + it.dead_letters > 0))?.map(|queue| queue.name))
+    let filled = shell.select(ListQueues, query, 1, |it| it.messages + it.dead_letters > 0)?;
+    Ok(filled.into_iter().next().map(|queue| queue.name))
 }
 
 pub(super) fn has_delayed(shell: &mut Shell<'_, '_>, tenant: &str) -> Result<bool, CtlError> {
     let query = DelayedQuery { tenant: Some(tenant.to_owned()), filter: None, user: None };
-    Ok(first(shell.select(ListDelayed, query, 1, |_| true))?.is_some())
+    Ok(!shell.select(ListDelayed, query, 1, |_| true)?.is_empty())
 }
 
 /// Refuses a cluster, or a tenant, that has data.
