@@ -115,7 +115,7 @@ impl Admin {
         let (ca_file, timeout) = (settings.ca_file.as_deref(), Duration::from_secs(u32::MAX.into()));
         let caller = match (&settings.cert_file, &settings.key_file) {
             (Some(cert_file), Some(key_file)) => Caller::with_certificate(ca_file, cert_file, key_file, timeout)?,
-            (None, None) => Caller::new("ca_file", ca_file, timeout)?,
+            (None, None) => Caller::new(None, "ca_file", ca_file, timeout)?,
             _ => return Err(CtlError::Usage("a client certificate needs both cert_file and key_file".to_owned())),
         };
         Ok(Endpoint { server, is_direct, ..Endpoint::new(base, key, caller)? })

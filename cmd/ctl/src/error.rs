@@ -16,7 +16,7 @@ fn remedy(error: &io::Error) -> &'static str {
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
-pub enum CtlError {
+pub(crate) enum CtlError {
     /// A file is malformed or cannot be read.
     #[error(transparent)]
     Load(#[from] LoadError),

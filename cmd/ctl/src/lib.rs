@@ -31,11 +31,9 @@ mod tls;
 #[cfg(test)]
 mod tests;
 
-pub use self::error::CtlError;
-
+use self::error::CtlError;
 use bifro_config::{Environment, Loaded, Source};
 use clap::{Parser, Subcommand};
-use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -92,29 +90,19 @@ enum Command {
 }
 
 /// The tool's standard streams, which tests replace.
-pub struct Console<'a> {
+pub(crate) struct Console<'a> {
     /// Standard input.
-    pub input: &'a mut dyn Read,
+    input: &'a mut dyn Read,
     /// Standard output.
-    pub output: &'a mut dyn Write,
+    output: &'a mut dyn Write,
     /// Standard error.
-    pub notes: &'a mut dyn Write,
+    notes: &'a mut dyn Write,
     /// Asks for a password on the terminal.
-    pub prompt: &'a mut dyn FnMut(&str) -> io::Result<String>,
-}
-
-impl fmt::Debug for Console<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Console")
-    }
+    prompt: &'a mut dyn FnMut(&str) -> io::Result<String>,
 }
 
 impl Cli {
-    /// Runs the command.
-    ///
-    /// # Errors
-    /// [`CtlError`]: what happened, where, and what to do.
-    pub fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+    fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match &self.command {
             Command::Manage(command) => command.run(console),
             Command::Passwd(command) => command.run(console),

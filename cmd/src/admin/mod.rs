@@ -43,35 +43,19 @@ use tokio::sync::oneshot;
 /// The running admin thread; stops when dropped.
 #[derive(Debug)]
 pub(crate) struct AdminHandle {
-    address: Option<SocketAddr>,
-    monitoring_address: Option<SocketAddr>,
-    tls: Option<Arc<TlsCell>>,
-    runtime: tokio::runtime::Handle,
+    /// Address the endpoint listens on; none if it is switched off.
+    pub(crate) address: Option<SocketAddr>,
+    /// The address in `admin.monitoring_bind`, if there is one.
+    pub(crate) monitoring_address: Option<SocketAddr>,
+    /// The certificates of `[admin.tls]`, which a reload replaces.
+    pub(crate) tls: Option<Arc<TlsCell>>,
+    /// The thread's runtime. Tasks on it must not block.
+    pub(crate) runtime: tokio::runtime::Handle,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl AdminHandle {
-    /// Address the endpoint listens on; none if it is switched off.
-    pub(crate) const fn address(&self) -> Option<SocketAddr> {
-        self.address
-    }
-
-    /// The address in `admin.monitoring_bind`, if there is one.
-    pub(crate) const fn monitoring_address(&self) -> Option<SocketAddr> {
-        self.monitoring_address
-    }
-
-    /// The certificates of `[admin.tls]`, which a reload replaces.
-    pub(crate) const fn tls(&self) -> Option<&Arc<TlsCell>> {
-        self.tls.as_ref()
-    }
-
-    /// The thread's runtime. Tasks on it must not block.
-    pub(crate) const fn runtime(&self) -> &tokio::runtime::Handle {
-        &self.runtime
-    }
-
     /// Runs a task on the thread, and waits for it. `None` after a panic, which has been reported already.
     pub(crate) fn run<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> Option<T> {
         self.runtime.block_on(self.runtime.spawn(task)).ok()

@@ -63,7 +63,7 @@ fn endpoint(state: AdminState) -> AdminHandle {
 }
 
 fn connect(admin: &AdminHandle) -> TcpStream {
-    let stream = TcpStream::connect(admin.address().expect("switched on")).expect("it listens");
+    let stream = TcpStream::connect(admin.address.expect("switched on")).expect("it listens");
     stream.set_read_timeout(Some(REQUEST_DEADLINE * 2)).expect("a timeout");
     stream
 }
@@ -288,7 +288,7 @@ fn a_probe_gets_in_while_silent_connections_fill_the_endpoint() {
     assert!(status == "200" && page.contains("\nbifro_api_connections_displaced_total 1\n"), "{page}");
     assert_eq!(silent[0].read(&mut [0]).ok(), Some(0), "the oldest has made room");
     for (request, status) in [("OPTIONS /healthz", "200"), ("OPTIONS /readyz", "503"), ("GET /api/v1/nodes", "404")] {
-        let mut stream = TcpStream::connect(admin.monitoring_address().expect("switched on")).expect("it listens");
+        let mut stream = TcpStream::connect(admin.monitoring_address.expect("switched on")).expect("it listens");
         write!(stream, "{request} HTTP/1.0\r\n\r\n").expect("it reads");
         let answer = std::io::read_to_string(stream).expect("text");
         assert_eq!(answer.split(' ').nth(1), Some(status), "{request}");
@@ -298,7 +298,7 @@ fn a_probe_gets_in_while_silent_connections_fill_the_endpoint() {
 #[test]
 fn an_address_in_use_is_named() {
     let first = endpoint(state());
-    let taken = AdminConfig { bind: first.address(), ..config() };
+    let taken = AdminConfig { bind: first.address, ..config() };
     let error = start(&taken, state()).expect_err("the port is taken");
     assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     assert!(error.to_string().starts_with("admin.bind = \"127.0.0.1:"), "{error}");
@@ -307,8 +307,8 @@ fn an_address_in_use_is_named() {
 #[test]
 fn without_an_address_the_runtime_still_serves_plugins() {
     let admin = start(&AdminConfig { bind: None, ..config() }, state()).expect("nothing to bind");
-    assert_eq!(admin.address(), None);
+    assert_eq!(admin.address, None);
     let (told, heard) = std::sync::mpsc::channel();
-    admin.runtime().spawn(async move { told.send(std::thread::current().name().map(str::to_owned)) });
+    admin.runtime.spawn(async move { told.send(std::thread::current().name().map(str::to_owned)) });
     assert_eq!(heard.recv_timeout(Duration::from_secs(10)), Ok(Some("admin".to_owned())));
 }

@@ -24,11 +24,11 @@ pub(super) fn watch(
     let listeners = settings.listeners.iter();
     let listeners = listeners.filter_map(|one| Some((one.name.clone(), Terms::Live(one.stages.tls.clone()?))));
     let nodes = nodes.map(|certificates| (CLUSTER.to_owned(), Terms::Cluster(certificates)));
-    let endpoint = admin.tls().map(|cell| (ADMIN.to_owned(), Terms::Live(cell.clone())));
+    let endpoint = admin.tls.clone().map(|cell| (ADMIN.to_owned(), Terms::Live(cell)));
     shown.show(listeners.chain(nodes).chain(endpoint).collect());
     let shown = shown.clone();
     // Not joined: it ends with the runtime.
-    drop(admin.runtime().spawn(async move {
+    drop(admin.runtime.spawn(async move {
         loop {
             tokio::time::sleep(DAY).await;
             warn(shown.remarks(now_s()));

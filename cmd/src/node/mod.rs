@@ -174,7 +174,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         control: control.clone(),
         senders: senders.clone(),
         admin: state.clone(),
-        admin_tls: admin.tls().cloned(),
+        admin_tls: admin.tls.clone(),
         cluster_tls,
         renewals,
         secrets: cluster::fingerprints(&loaded.config),
@@ -186,7 +186,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         return Err(error);
     }
     let process = cluster::Process { storage: &storage, metrics, beats, shards: &senders };
-    let calls = control.call_handler(admin.runtime().clone());
+    let calls = control.call_handler(admin.runtime.clone());
     let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
     let process = Process { node, nonce, listeners: listeners.clone(), auth, descriptors };
     let opened = open(&loaded, &admin, &control, process, &storage, &senders);
@@ -511,10 +511,10 @@ fn announce(
     for (protocol, address) in listeners {
         tracing::info!(protocol, %address, "listening");
     }
-    if let Some(address) = admin.address() {
+    if let Some(address) = admin.address {
         tracing::info!(protocol = "admin", %address, "listening");
     }
-    if let Some(address) = admin.monitoring_address() {
+    if let Some(address) = admin.monitoring_address {
         tracing::info!(protocol = "monitoring", %address, "listening");
     }
     if let Some(underlay) = underlay {

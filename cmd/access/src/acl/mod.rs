@@ -45,7 +45,7 @@ use bifro_mqtt::topic::{ParsedFilter, checked_form};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// `[acl]`.
@@ -55,15 +55,6 @@ pub struct AclConfig {
     /// The file with access rules; at most 16 MiB and 100,000 rules. Default: none, clients without rules of their own
     /// may do everything. A file without rules denies everything.
     pub file: Option<PathBuf>,
-}
-
-impl AclConfig {
-    /// Makes a relative path relative to `base`, the directory of the configuration file.
-    pub fn resolve_paths(&mut self, base: &Path) {
-        if let Some(path) = &mut self.file {
-            *path = base.join(&*path);
-        }
-    }
 }
 
 /// The loaded access rules. They are immutable, so shards share them without a lock. A reload creates a new value.

@@ -62,14 +62,6 @@ impl LoadError {
         Self::Setting { key: key.into(), problem: problem.into() }
     }
 
-    /// The same problem under another key. Errors about files stay as they are.
-    pub(super) fn under(self, key: String) -> Self {
-        match self {
-            Self::Setting { problem, .. } => Self::Setting { key, problem },
-            other => other,
-        }
-    }
-
     /// A problem in one line of a file.
     pub fn line(path: &Path, line: usize, problem: impl Into<String>) -> Self {
         Self::Line { path: path.to_owned(), line, problem: problem.into() }

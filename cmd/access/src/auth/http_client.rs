@@ -88,21 +88,11 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Trusts the CAs in `ca_file`, or else the public web CAs.
+    /// Trusts the CAs in `ca_file`, or else the public web CAs. All requests go through `proxy` if there is one.
     ///
     /// # Errors
     /// [`LoadError`] about the file, or about `key` if no client can be made.
-    pub fn new(key: &'static str, ca_file: Option<&Path>, timeout: Duration) -> Result<Self, LoadError> {
-        Self::through(None, key, ca_file, timeout)
-    }
-
-    /// Like [`Self::new`], but all requests go through `proxy` if there is one.
-    pub fn through(
-        proxy: Option<&Proxy>,
-        key: &'static str,
-        ca_file: Option<&Path>,
-        timeout: Duration,
-    ) -> Result<Self, LoadError> {
+    pub fn new(proxy: Option<&Proxy>, key: &str, ca_file: Option<&Path>, timeout: Duration) -> Result<Self, LoadError> {
         Self::with_tls(proxy, key, &trusting(key, ca_file)?.with_no_client_auth(), timeout)
     }
 
@@ -127,12 +117,7 @@ impl Caller {
         Self::with_tls(None, "cert_file", &tls, timeout)
     }
 
-    fn with_tls(
-        proxy: Option<&Proxy>,
-        key: &'static str,
-        tls: &ClientConfig,
-        timeout: Duration,
-    ) -> Result<Self, LoadError> {
+    fn with_tls(proxy: Option<&Proxy>, key: &str, tls: &ClientConfig, timeout: Duration) -> Result<Self, LoadError> {
         let client = |idle_max: usize| {
             proxy
                 .cloned()
@@ -227,7 +212,7 @@ fn was_closed(error: &reqwest::Error) -> bool {
 ///
 /// # Errors
 /// [`LoadError::Setting`] for `key`.
-pub fn parse_url(key: &'static str, text: &str) -> Result<Url, LoadError> {
+pub fn parse_url(key: &str, text: &str) -> Result<Url, LoadError> {
     let url = Url::parse(text).map_err(|error| LoadError::setting(key, format!("not a URL ({error})")))?;
     if !matches!(url.scheme(), "http" | "https") {
         return Err(LoadError::setting(key, format!("has the scheme {:?}, but must be http or https", url.scheme())));
@@ -276,10 +261,7 @@ pub(super) async fn any_body(mut response: Response, bytes_max: usize) -> Result
     Ok(body)
 }
 
-fn trusting(
-    key: &'static str,
-    ca_file: Option<&Path>,
-) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, LoadError> {
+fn trusting(key: &str, ca_file: Option<&Path>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, LoadError> {
     let builder = ClientConfig::builder_with_provider(Arc::new(bifro_transport::stage::tls::classical_provider()));
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| LoadError::setting(key, error.to_string()))?;

@@ -145,7 +145,7 @@ impl Webhook {
         let capacity = config.concurrency_max as usize + config.queue_max as usize;
         let proxy = http_client::parse_proxy("auth.http.proxy_url", config.proxy_url.as_deref())?;
         Ok(Self {
-            caller: Caller::through(proxy.as_ref(), "auth.http.url", config.ca_file.as_deref(), timeout)?,
+            caller: Caller::new(proxy.as_ref(), "auth.http.url", config.ca_file.as_deref(), timeout)?,
             url: http_client::parse_url("auth.http.url", &config.url)?,
             headers: headers(config)?,
             admitted: FairTurns::new(capacity as u64),

@@ -54,7 +54,7 @@ impl Service {
         let ca_file = (!config.webhook_ca_file.is_empty()).then(|| Path::new(&config.webhook_ca_file));
         let proxy_url = Some(config.webhook_proxy_url.as_str()).filter(|url| !url.is_empty());
         let proxy = parse_proxy("admin.webhook_proxy_url", proxy_url)?;
-        let caller = Caller::through(proxy.as_ref(), "admin.webhook_ca_file", ca_file, TIMEOUT)?;
+        let caller = Caller::new(proxy.as_ref(), "admin.webhook_ca_file", ca_file, TIMEOUT)?;
         Ok(Some(Self { caller, signer, authorization_url, events_url, tenants_url }))
     }
 

@@ -21,7 +21,7 @@ pub(super) fn replicas(pod: &Pod) -> Result<u32, CtlError> {
     };
     let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let caller = Caller::new("ca.crt", Some(&Path::new(ACCOUNT).join("ca.crt")), TIMEOUT)?;
+    let caller = Caller::new(None, "ca.crt", Some(&Path::new(ACCOUNT).join("ca.crt")), TIMEOUT)?;
     let api = Endpoint::new(format!("https://{host}:{port}"), Some(read("token")?), caller)?;
     let namespace = read("namespace")?;
     let get = |path: String| match api.fetch(Method::GET, &path, "") {

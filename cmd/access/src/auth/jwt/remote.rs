@@ -76,19 +76,13 @@ impl RemoteKeys {
     /// # Errors
     /// [`LoadError`] if the URL or the CA file is unusable. An unreachable server is not an error.
     pub(super) fn start(config: &JwtConfig, url: &str, runtime: &tokio::runtime::Handle) -> Result<Self, LoadError> {
-        // The HTTP client takes constant keys only. Its warning has the URL, which tells the tables apart.
-        let key = match (config.index, &config.issuer_url) {
-            (Some(_), _) => "auth.jwt_issuer",
-            (None, Some(_)) => "auth.jwt.issuer_url",
-            (None, None) => "auth.jwt.jwks_url",
-        };
-        let located = |error: LoadError| error.under(config.key(config.url_key()));
+        let key = &config.key(config.url_key());
         let timeout = Duration::from_millis(config.jwks_timeout_ms.into());
         let (sender, state) = watch::channel(Fetched::default());
         let (wanted, failures) = (Arc::new(Notify::new()), Arc::new(FailureLog::default()));
         let proxy = http_client::parse_proxy(&config.key("proxy_url"), config.proxy_url.as_deref())?;
-        let caller = Caller::through(proxy.as_ref(), key, config.ca_file.as_deref(), timeout).map_err(located)?;
-        let url = http_client::parse_url(key, url).map_err(located)?;
+        let caller = Caller::new(proxy.as_ref(), key, config.ca_file.as_deref(), timeout)?;
+        let url = http_client::parse_url(key, url)?;
         let fetcher = Fetcher {
             caller,
             url: if config.issuer_url.is_some() { discovery::document_url(&url) } else { url },

@@ -591,7 +591,7 @@ async fn a_proxy_that_is_down_is_named() {
     closed.bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let url = format!("http://{}", closed.local_addr().expect("bound"));
     let proxy = parse_proxy("proxy_url", Some(&url)).expect("valid");
-    let caller = Caller::through(proxy.as_ref(), "jwks_url", None, Duration::from_secs(60)).expect("a client");
+    let caller = Caller::new(proxy.as_ref(), "jwks_url", None, Duration::from_secs(60)).expect("a client");
     let error = caller.send(|client| client.get(&url)).await.expect_err("nobody listens");
     assert!(error.to_string().starts_with("no connection through the proxy"), "{error}");
 }

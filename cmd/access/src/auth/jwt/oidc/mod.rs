@@ -130,7 +130,7 @@ impl Provider {
                 "admin.oidc.issuer_url",
                 &config.issuer_url,
             )?),
-            caller: Caller::through(proxy.as_ref(), "admin.oidc.ca_file", ca_file, TIMEOUT)?,
+            caller: Caller::new(proxy.as_ref(), "admin.oidc.ca_file", ca_file, TIMEOUT)?,
             config: config.clone(),
         })
     }
