@@ -5,8 +5,8 @@
 
 use super::Console;
 use super::error::CtlError;
-use bifro_access::auth::source;
 use bifro_core::ids::hex;
+use bifro_transport::files;
 use bifro_transport::links::tls::SERVER_NAME;
 use bifro_transport::links::{Certificates, ClusterPem};
 use bifro_transport::stage::tls::PemFile;
@@ -179,7 +179,7 @@ fn read(path: &Path) -> Result<PemFile, CtlError> {
         let problem = format!("there is none: `bifroctl certs ca --dir {dir}` makes a CA");
         return Err(CtlError::CertificateFile { file: path.display().to_string(), problem });
     }
-    Ok(PemFile { name: path.display().to_string(), bytes: source::read_pem(path, PEM_BYTES_MAX)? })
+    Ok(PemFile { name: path.display().to_string(), bytes: files::read_pem(path, PEM_BYTES_MAX)? })
 }
 
 /// The paths of a certificate and its key.

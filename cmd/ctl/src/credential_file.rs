@@ -11,6 +11,7 @@ use bifro_access::auth::name::parse_login;
 use bifro_access::auth::password::FILE_BYTES_MAX;
 use bifro_access::auth::scram::file::Credential;
 use bifro_access::auth::source;
+use bifro_transport::files;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write};
@@ -123,7 +124,7 @@ impl Edit {
             }
         }
         // Comments and blank lines stay, so the lines are kept as they are.
-        self.lines = source::read_text(&self.path, FILE_BYTES_MAX)?.lines().map(str::to_owned).collect();
+        self.lines = files::read_text(&self.path, FILE_BYTES_MAX)?.lines().map(str::to_owned).collect();
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use bifro_access::auth::LoadError;
 use bifro_mqtt::reason::Reason;
+use bifro_transport::files::FileFault;
 use bifro_transport::links::CertificateFault;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,9 @@ fn remedy(error: &io::Error) -> &'static str {
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CtlError {
+    /// A file cannot be read.
+    #[error(transparent)]
+    Read(#[from] FileFault),
     /// A file is malformed or cannot be read.
     #[error(transparent)]
     Load(#[from] LoadError),

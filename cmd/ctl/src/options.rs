@@ -2,9 +2,9 @@
 
 use super::error::CtlError;
 use super::server::Server;
-use bifro_access::auth::source;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_transport::files;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -99,7 +99,7 @@ impl ConnectOptions {
         let Some(path) = &self.password_file else {
             return Ok(self.password.clone().map(String::into_bytes));
         };
-        Ok(Some(source::read_secret(path, PASSWORD_BYTES_MAX)?))
+        Ok(Some(files::read_secret(path, PASSWORD_BYTES_MAX)?))
     }
 }
 

@@ -4,13 +4,13 @@ use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
 use bifro_access::auth::grant::PATTERN_LIMITS;
-use bifro_access::auth::source;
 use bifro_core::delayed::{DELAY_SECONDS_MAX, PREFIX};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, encode};
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::check_name;
+use bifro_transport::files;
 use clap::Args;
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
@@ -91,7 +91,7 @@ impl Payload {
         }
         Ok(Some(match (&self.message, &self.file) {
             (Some(message), _) => message.clone().into_bytes(),
-            (None, Some(path)) => source::read(path, PAYLOAD_BYTES_MAX)?,
+            (None, Some(path)) => files::read_bytes(path, PAYLOAD_BYTES_MAX)?,
             (None, None) if self.stdin => read_all(input)?,
             (None, None) => Vec::new(),
         }))

@@ -2,19 +2,18 @@
 
 use super::error::CtlError;
 use super::options::ConnectOptions;
-use bifro_access::auth::LoadError;
+use bifro_access::auth::http_client::roots;
 use bifro_transport::any_server::AnyServer;
 use bifro_transport::stage::tls::PemFile;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::net::TcpStream;
-use std::path::Path;
 use std::sync::Arc;
 
 /// Wraps a connected socket; the handshake happens with the first bytes.
 ///
 /// # Errors
-/// [`CtlError::Load`] about a file, [`CtlError::Tls`] about the rest.
+/// A file cannot be used, or else [`CtlError::Tls`].
 pub(crate) fn wrap(
     options: &ConnectOptions,
     socket: TcpStream,
@@ -31,7 +30,7 @@ pub(crate) fn wrap(
     };
     let config = match (&options.cert, &options.key) {
         (Some(cert), Some(key)) => {
-            let (chain, key) = identity(cert, key)?;
+            let (chain, key) = (PemFile::read(cert)?.certificates()?, PemFile::read(key)?.private_key()?);
             builder.with_client_auth_cert(chain, key).map_err(|error| fail(error.to_string()))?
         }
         _ => builder.with_no_client_auth(),
@@ -39,15 +38,4 @@ pub(crate) fn wrap(
     let name = ServerName::try_from(options.host.host.clone()).map_err(|error| fail(error.to_string()))?;
     let connection = ClientConnection::new(Arc::new(config), name).map_err(|error| fail(error.to_string()))?;
     Ok(StreamOwned::new(connection, socket))
-}
-
-fn identity(cert: &Path, key: &Path) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), LoadError> {
-    Ok((PemFile::read(cert)?.certificates()?, PemFile::read(key)?.private_key()?))
-}
-
-fn roots(cafile: Option<&Path>) -> Result<RootCertStore, LoadError> {
-    match cafile {
-        Some(path) => Ok(PemFile::read(path)?.authorities()?),
-        None => Ok(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect()),
-    }
 }

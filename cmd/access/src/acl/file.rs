@@ -23,6 +23,7 @@ use crate::auth::{notes, source};
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::check_filter;
+use bifro_transport::files;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -70,7 +71,7 @@ impl RuleFile {
     /// [`LoadError`], with file and line.
     pub(super) fn load(path: &Path) -> Result<Self, LoadError> {
         let mut file = Self::default();
-        let text = source::read_text(path, FILE_BYTES_MAX)?;
+        let text = files::read_text(path, FILE_BYTES_MAX)?;
         for (number, line) in source::entries(path, &text) {
             file.add(number, &line).map_err(|problem| LoadError::line(path, number, problem))?;
         }

@@ -268,7 +268,8 @@ fn trusting(key: &str, ca_file: Option<&Path>) -> Result<ConfigBuilder<ClientCon
     Ok(builder.with_root_certificates(roots(ca_file)?))
 }
 
-fn roots(ca_file: Option<&Path>) -> Result<RootCertStore, LoadError> {
+/// The CAs in `ca_file`, or else the public web CAs.
+pub fn roots(ca_file: Option<&Path>) -> Result<RootCertStore, LoadError> {
     match ca_file {
         Some(path) => Ok(PemFile::read(path)?.authorities()?),
         None => Ok(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect()),

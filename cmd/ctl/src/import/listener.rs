@@ -4,7 +4,8 @@ use super::FILE_BYTES_MAX;
 use super::access::{Access, Transport};
 use super::conf::{Conf, Directive, Section};
 use super::report::{Location, Report};
-use bifro_access::auth::{LoadError, source};
+use bifro_access::auth::LoadError;
+use bifro_transport::files;
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -245,8 +246,8 @@ pub(super) fn authorities(
     let cafile = cafile.map(|line| conf.resolve(line)).transpose()?;
     let Some(capath) = capath else { return Ok(cafile.map(Authorities::File)) };
     capath.note(report, "its certificates are copied into one file beside node.toml; add future ones there");
-    let files = conf.list_dir(capath)?.into_iter().filter(|path| has_hashed_name(path)).chain(cafile);
-    let texts: Result<Vec<_>, _> = files.map(|path| source::read_text(&path, FILE_BYTES_MAX)).collect();
+    let paths = conf.list_dir(capath)?.into_iter().filter(|path| has_hashed_name(path)).chain(cafile);
+    let texts: Result<Vec<_>, _> = paths.map(|path| files::read_text(&path, FILE_BYTES_MAX)).collect();
     Ok(Some(Authorities::Bundle(texts?.join("\n"))))
 }
 

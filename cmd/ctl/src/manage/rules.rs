@@ -10,6 +10,7 @@ use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_api_types::rules::{AccessQuery, NewRules, RuleScope, Rules, RulesChanged, RulesQuery, route};
 use bifro_api_types::tenants::TenantQuery;
 use bifro_events::logging::printable;
+use bifro_transport::files;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -108,7 +109,7 @@ impl RulesArgs {
             None | Some(RulesCommand::List) => shell.list(route::ListRules, TenantQuery { tenant }, None, RULES),
             Some(RulesCommand::Set { whose, rules, file }) => {
                 let (scope, name) = whose.scope_and_name();
-                let text = file.as_ref().map(|file| source::read_text(file, FILE_BYTES_MAX)).transpose()?;
+                let text = file.as_ref().map(|file| files::read_text(file, FILE_BYTES_MAX)).transpose()?;
                 let rules = text.map_or_else(|| rules.clone(), |text| text.lines().map(str::to_owned).collect());
                 let changed = shell.call(route::SetRules, Body(NewRules { tenant, scope, name, rules }))?;
                 report(shell, &changed, "rules set")

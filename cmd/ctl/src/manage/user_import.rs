@@ -9,13 +9,14 @@ use crate::progress::Progress;
 use bifro_access::accounts::hashing;
 use bifro_access::accounts::sheet::{self, SUPERUSER_ROLE};
 use bifro_access::auth::hash::HashScheme;
-use bifro_access::auth::{LoadError, generate_secret, source};
+use bifro_access::auth::{LoadError, generate_secret};
 use bifro_api_types::request::Body;
 use bifro_api_types::rules::RuleScope;
 use bifro_api_types::rules::route::ListRules;
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::users::{IMPORT_USERS_MAX, UserImport, UserRow, UsersImported, route};
 use bifro_events::logging::printable;
+use bifro_transport::files;
 use clap::Args;
 use serde_json::json;
 use std::collections::{BTreeMap, HashSet};
@@ -81,7 +82,7 @@ impl ImportArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
         let file = self.file.display();
         let options = sheet::Options { scheme: self.hash, tenant };
-        let mut sheet = sheet::read(source::read(&self.file, FILE_BYTES_MAX)?, options).map_err(|error| {
+        let mut sheet = sheet::read(files::read_bytes(&self.file, FILE_BYTES_MAX)?, options).map_err(|error| {
             CtlError::Usage(printable(&format!("{file}:{}: {}; nothing was imported", error.line, error.problem)))
         })?;
         if self.generate_secrets.is_some() && sheet.users.len() > 1 {

@@ -10,9 +10,9 @@ use super::error::CtlError;
 use super::progress::Progress;
 use super::{Console, load_config};
 use bifro_access::acl::AclAuthorizer;
-use bifro_access::auth::source;
 use bifro_api_types::cluster::{NodeName, route};
 use bifro_api_types::request::Body;
+use bifro_transport::files;
 use clap::Subcommand;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
@@ -116,7 +116,7 @@ fn admin_with_key() -> Result<Admin, CtlError> {
         return Ok(Admin { key: Some(key), ..admin });
     }
     let file = load_config(Path::new(CONFIG))?.config.admin.key_file;
-    let key = (!file.is_empty()).then(|| source::read_text(Path::new(&file), KEY_BYTES_MAX)).transpose()?;
+    let key = (!file.is_empty()).then(|| files::read_text(Path::new(&file), KEY_BYTES_MAX)).transpose()?;
     Ok(Admin { key, ..admin })
 }
 

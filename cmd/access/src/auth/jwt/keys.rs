@@ -3,10 +3,10 @@
 use super::signature;
 use crate::auth::config::JwtConfig;
 use crate::auth::error::LoadError;
-use crate::auth::source;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifro_core::credentials::Fingerprint;
+use bifro_transport::files;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::Deserialize;
@@ -129,7 +129,7 @@ struct RawKeySet<'a> {
 impl KeySet {
     /// One secret.
     pub(super) fn from_secret_file(path: &Path) -> Result<Self, LoadError> {
-        let secret = source::read_secret(path, KEYS_BYTES_MAX)?;
+        let secret = files::read_secret(path, KEYS_BYTES_MAX)?;
         if secret.len() < SECRET_BYTES_MIN {
             let problem = format!("a secret of {} bytes is too short; use {SECRET_BYTES_MIN} or more", secret.len());
             return Err(LoadError::content(path, problem));
@@ -148,7 +148,7 @@ impl KeySet {
 
     /// One public key in PEM.
     pub(super) fn from_pem_file(path: &Path) -> Result<Self, LoadError> {
-        let pem = source::read_pem(path, KEYS_BYTES_MAX)?;
+        let pem = files::read_pem(path, KEYS_BYTES_MAX)?;
         if pem.windows(11).any(|window| window == b"PRIVATE KEY") {
             return Err(LoadError::content(path, "holds a private key; give the broker the public key only"));
         }
@@ -162,7 +162,7 @@ impl KeySet {
 
     /// A key set in a file, which may hold secrets.
     pub(super) fn from_jwks_file(path: &Path) -> Result<Self, LoadError> {
-        let text = source::read_text(path, KEYS_BYTES_MAX)?;
+        let text = files::read_text(path, KEYS_BYTES_MAX)?;
         let set = Self::from_jwks(text.as_bytes(), true).map_err(|problem| LoadError::content(path, problem))?;
         set.log_skipped(&path.display().to_string(), None);
         Ok(set)

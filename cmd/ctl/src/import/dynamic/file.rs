@@ -2,7 +2,8 @@
 
 use crate::import::FILE_BYTES_MAX;
 use crate::import::report::Location;
-use bifro_access::auth::{LoadError, source};
+use bifro_access::auth::LoadError;
+use bifro_transport::files;
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -146,7 +147,7 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn read(path: &Path) -> Result<Self, LoadError> {
-        let text = source::read_text(path, FILE_BYTES_MAX)?;
+        let text = files::read_text(path, FILE_BYTES_MAX)?;
         Ok(Self { file: path.into(), line_ends: text.match_indices('\n').map(|(end, _)| end).collect(), text })
     }
 
