@@ -18,7 +18,6 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use std::borrow::Cow;
 use std::fmt;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::atomic::Ordering;
@@ -71,7 +70,7 @@ pub(super) fn encode(context: &Context, names: Names, per_shard: bool) -> Result
     node.sub_registry_with_prefix("session").register_collector(Box::new(sessions));
     node.register_collector(Box::new(NodeCollector { state: state.clone(), tenant_metrics_max, per_shard }));
     node.register_collector(Box::new(state.certificates.clone()));
-    node.register_collector(Box::new(TenantCollector::new(state, tenant_metrics_max)));
+    node.register_collector(Box::new(TenantCollector { state: state.clone(), tenant_metrics_max }));
     let mut page = String::new();
     text::encode(&mut page, &registry)?;
     Ok(page)
@@ -252,61 +251,37 @@ fn encode_events(encoder: &mut DescriptorEncoder<'_>, state: &AdminState) -> fmt
     ConstCounter::new(state.lines_dropped.load(Ordering::Relaxed)).encode(dropped)
 }
 
-/// Usage and limit of one resource, for one tenant or for all others together.
-#[derive(Clone, Copy, Debug, Default)]
-struct Share {
-    used: u64,
-    limit: u64,
-}
-
+/// Usage and limits of the listed tenants, and the usage of all others together.
 #[derive(Debug)]
-struct TenantCollector(Vec<(Cow<'static, str>, Vec<Share>)>);
-
-impl TenantCollector {
-    fn new(state: &AdminState, max: usize) -> Self {
-        let (listed, others, label) = split_tenants(state, max);
-        let shares = |quota: &Quota| {
-            Resource::ALL.iter().map(|&r| Share { used: quota.used(r), limit: quota.limit(r) }).collect()
-        };
-        let mut rows: Vec<_> =
-            listed.iter().map(|(name, quota)| (Cow::Owned(name.to_string()), shares(quota))).collect();
-        // A sum of limits would mean nothing: some of the others may have none.
-        let sum = |&r: &Resource| Share {
-            used: others.iter().fold(0, |sum, (_, quota)| quota.used(r).saturating_add(sum)),
-            limit: 0,
-        };
-        rows.extend((!others.is_empty()).then(|| (Cow::Borrowed(label), Resource::ALL.iter().map(sum).collect())));
-        Self(rows)
-    }
+struct TenantCollector {
+    state: AdminState,
+    tenant_metrics_max: usize,
 }
 
 impl Collector for TenantCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (listed, others, label) = split_tenants(&self.state, self.tenant_metrics_max);
+        let series = |metric: &mut MetricEncoder<'_>, tenant: &str, resource: Resource, value| {
+            encode_gauge(value, metric.encode_family(&[("tenant", tenant), ("resource", resource.key())])?)
+        };
         let help = "What a tenant uses of a resource; for rates, within the last second that saw any";
-        let mut used = encoder.encode_descriptor("tenant_used", help, None, MetricType::Gauge)?;
-        self.each(|tenant, resource, share| {
+        let mut used = describe(&mut encoder, "tenant_used", Kind::Gauge, help)?;
+        for (tenant, quota) in &listed {
             // Rates without a limit are not counted.
-            if resource.is_rate() && share.limit == 0 {
-                return Ok(());
+            for &resource in Resource::ALL.iter().filter(|it| !it.is_rate() || quota.limit(**it) > 0) {
+                series(&mut used, tenant, resource, quota.used(resource))?;
             }
-            encode_gauge(share.used, used.encode_family(&[("tenant", tenant), ("resource", resource.key())])?)
-        })?;
+        }
+        // A sum of rates or limits would mean nothing: some of the others may have no limit.
+        for &resource in Resource::ALL.iter().filter(|it| !it.is_rate() && !others.is_empty()) {
+            let sum = others.iter().fold(0, |sum, (_, quota)| quota.used(resource).saturating_add(sum));
+            series(&mut used, label, resource, sum)?;
+        }
         let help = "Limit of a tenant's resource; absent where there is none";
-        let mut limit = encoder.encode_descriptor("tenant_limit", help, None, MetricType::Gauge)?;
-        self.each(|tenant, resource, share| {
-            if share.limit == 0 {
-                return Ok(());
-            }
-            encode_gauge(share.limit, limit.encode_family(&[("tenant", tenant), ("resource", resource.key())])?)
-        })
-    }
-}
-
-impl TenantCollector {
-    fn each(&self, mut visit: impl FnMut(&str, Resource, Share) -> fmt::Result) -> fmt::Result {
-        for (tenant, shares) in &self.0 {
-            for (&resource, &share) in Resource::ALL.iter().zip(shares) {
-                visit(tenant, resource, share)?;
+        let mut limit = describe(&mut encoder, "tenant_limit", Kind::Gauge, help)?;
+        for (tenant, quota) in &listed {
+            for &resource in Resource::ALL.iter().filter(|it| quota.limit(**it) > 0) {
+                series(&mut limit, tenant, resource, quota.limit(resource))?;
             }
         }
         Ok(())
