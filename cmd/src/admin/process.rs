@@ -1,5 +1,6 @@
 //! Prometheus' standard process metrics, read from /proc.
 
+use rustix::process::{Resource, getrlimit};
 use std::fs;
 
 /// A reading of the process; what cannot be read is absent.
@@ -29,10 +30,9 @@ impl Reading {
     pub(super) fn now() -> Self {
         let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
         let boot = fs::read_to_string("/proc/stat").unwrap_or_default();
-        let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
         Self {
             open_fds: fs::read_dir("/proc/self/fd").ok().map(|fds| fds.count() as u64),
-            max_fds: max_fds(&limits),
+            max_fds: getrlimit(Resource::Nofile).current,
             ..Self::parse(&stat, &boot)
         }
     }
@@ -51,10 +51,6 @@ impl Reading {
             ..Self::default()
         }
     }
-}
-
-fn max_fds(limits: &str) -> Option<u64> {
-    limits.lines().find_map(|line| line.strip_prefix("Max open files")?.split_whitespace().next()?.parse().ok())
 }
 
 #[cfg(test)]

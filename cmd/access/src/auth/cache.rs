@@ -56,9 +56,7 @@ impl<V: Clone> AnswerCache<V> {
             context.update(&length.to_be_bytes());
             context.update(field.unwrap_or_default());
         }
-        let mut key = CacheKey::default();
-        key.copy_from_slice(context.sign().as_ref());
-        key
+        context.sign().as_ref().try_into().expect("a key has the length of SHA-256")
     }
 
     /// The cached answer for `key`, unless it has expired.

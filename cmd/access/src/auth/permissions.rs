@@ -17,9 +17,7 @@ pub(super) struct Permission {
     permission: PermissionEffect,
     action: PermissionAction,
     topic: String,
-    #[serde(default)]
     qos: Option<Vec<u8>>,
-    #[serde(default)]
     retain: Option<bool>,
 }
 

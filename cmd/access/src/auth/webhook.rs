@@ -118,20 +118,15 @@ enum Outcome {
 #[serde(deny_unknown_fields)]
 struct Reply {
     result: Outcome,
-    #[serde(default)]
     tenant: Option<String>,
-    #[serde(default)]
     user: Option<String>,
-    #[serde(default)]
     acl: Option<Vec<Permission>>,
-    #[serde(default, alias = "expire_at")]
+    #[serde(alias = "expire_at")]
     expires_at: Option<u64>,
-    #[serde(default)]
     is_superuser: Option<bool>,
-    #[serde(default)]
     claims: Option<serde_json::Map<String, serde_json::Value>>,
     /// Ignored: a service that was written for EMQX does not know the rules that name claims here.
-    #[serde(default, rename = "client_attrs")]
+    #[serde(rename = "client_attrs")]
     _attributes: Option<IgnoredAny>,
 }
 

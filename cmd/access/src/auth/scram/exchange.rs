@@ -96,16 +96,13 @@ pub(super) fn server_signature(server_key: &Key, auth_message: &[u8]) -> String 
 
 /// HMAC-SHA-256.
 pub(super) fn sign(key: &[u8], message: &[u8]) -> Key {
-    let mut out = Key::default();
-    out.copy_from_slice(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message).as_ref());
-    out
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message);
+    tag.as_ref().try_into().expect("a key has the length of SHA-256")
 }
 
 /// SHA-256.
 pub(super) fn hash(message: &[u8]) -> Key {
-    let mut out = Key::default();
-    out.copy_from_slice(digest::digest(&digest::SHA256, message).as_ref());
-    out
+    digest::digest(&digest::SHA256, message).as_ref().try_into().expect("a key has the length of SHA-256")
 }
 
 /// Base64 with padding, as the messages and the file use it.

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bifro_core::credentials::Fingerprint;
 use bifro_core::tenant::TenantName;
 use ring::pbkdf2;
+use ring::rand::{SystemRandom, generate};
 use std::collections::HashMap;
 use std::fmt;
 use std::num::NonZeroU32;
@@ -207,8 +208,6 @@ impl Credential {
     /// # Errors
     /// [`LoadError::Random`].
     pub fn fresh_salt() -> Result<[u8; SALT_BYTES], LoadError> {
-        let mut salt = [0; SALT_BYTES];
-        ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut salt).map_err(|_| LoadError::Random)?;
-        Ok(salt)
+        Ok(generate(&SystemRandom::new()).map_err(|_| LoadError::Random)?.expose())
     }
 }
