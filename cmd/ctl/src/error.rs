@@ -15,7 +15,7 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Why a command failed.
+/// Why a command failed. `server` is a host with its port.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CtlError {
     /// A file cannot be read.
@@ -26,33 +26,19 @@ pub(crate) enum CtlError {
     Load(#[from] LoadError),
     /// A file cannot be written.
     #[error("{path}: cannot {action} ({source}); {}", remedy(source))]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The operation that failed.
-        action: &'static str,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    File { path: PathBuf, action: &'static str, source: io::Error },
     /// Another edit of the file is under way.
     #[error(
         "{lock}: exists, so another bifroctl is changing the file; if none runs, one was killed: remove it and \
          try again"
     )]
-    Busy {
-        /// The lock file.
-        lock: PathBuf,
-    },
+    Busy { lock: PathBuf },
     /// An existing file would have to be overwritten.
     #[error("{path}: exists already, and nothing was written; take another --dir or --name, or --force to replace it")]
-    Exists {
-        /// The file.
-        path: PathBuf,
-    },
+    Exists { path: PathBuf },
     /// A CA file is unusable, or nodes would reject the new certificate.
     #[error("{file}: {problem}; nothing was written")]
     CertificateFile {
-        /// The file.
         file: String,
         /// What is wrong with it, and what to do.
         problem: String,
@@ -62,18 +48,10 @@ pub(crate) enum CtlError {
     Certificate(#[from] rcgen::Error),
     /// There is no such user in the file.
     #[error("{path}: no user {login:?}")]
-    NoSuchUser {
-        /// The file.
-        path: PathBuf,
-        /// The login given on the command line.
-        login: String,
-    },
+    NoSuchUser { path: PathBuf, login: String },
     /// The password is not the user's.
     #[error("wrong password for {login:?}")]
-    WrongPassword {
-        /// The login given on the command line.
-        login: String,
-    },
+    WrongPassword { login: String },
     /// The command line, or what was typed, is not usable.
     #[error("{0}")]
     Usage(String),
@@ -82,12 +60,7 @@ pub(crate) enum CtlError {
     Incomplete(String),
     /// Standard input or the terminal could not be read.
     #[error("cannot read {what} ({source})")]
-    Input {
-        /// What was to be read.
-        what: &'static str,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    Input { what: &'static str, source: io::Error },
     /// The reader of standard output has closed it; not a failure.
     #[error("standard output is closed")]
     OutputClosed,
@@ -96,16 +69,10 @@ pub(crate) enum CtlError {
     Output(#[source] io::Error),
     /// An admin endpoint gave no valid response.
     #[error("{server}: {problem}; is this the address in admin.bind of a node?")]
-    Admin {
-        /// Host and port.
-        server: String,
-        /// What is wrong.
-        problem: String,
-    },
+    Admin { server: String, problem: String },
     /// The management API has refused a request.
     #[error("{}", bifro_events::logging::printable(detail))]
     Problem {
-        /// The HTTP status.
         status: u16,
         /// What is wrong, and what to do.
         detail: String,
@@ -118,58 +85,28 @@ pub(crate) enum CtlError {
     Unanswered(String),
     /// No connection.
     #[error("{server}: cannot connect ({source}); check host and port, and that the broker listens there")]
-    Connect {
-        /// Host and port.
-        server: String,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    Connect { server: String, source: io::Error },
     /// TLS cannot be set up.
     #[error("{server}: no TLS connection ({problem}); check the CA, certificate and key, and that the port speaks TLS")]
-    Tls {
-        /// Host and port.
-        server: String,
-        /// What is wrong.
-        problem: String,
-    },
+    Tls { server: String, problem: String },
     /// The connection broke.
     #[error("{server}: connection lost while {doing} ({source})")]
-    Lost {
-        /// Host and port.
-        server: String,
-        /// The operation in progress.
-        doing: &'static str,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    Lost { server: String, doing: &'static str, source: io::Error },
     /// No answer in time.
     #[error("{server}: no answer while {doing}; check that the port speaks MQTT, or raise --timeout")]
-    Timeout {
-        /// Host and port.
-        server: String,
-        /// The operation in progress.
-        doing: &'static str,
-    },
+    Timeout { server: String, doing: &'static str },
     /// The broker refused a request.
     #[error("{server}: the broker refused {what}: {reason}{detail}")]
     Refused {
-        /// Host and port.
         server: String,
-        /// What was refused.
         what: String,
-        /// The reason code.
         reason: Reason,
         /// The broker's explanation, if any.
         detail: String,
     },
     /// The broker broke the protocol.
     #[error("{server}: the peer does not speak MQTT as asked for ({problem}); check the port and --protocol")]
-    Protocol {
-        /// Host and port.
-        server: String,
-        /// The violation.
-        problem: String,
-    },
+    Protocol { server: String, problem: String },
 }
 
 impl From<CertificateFault> for CtlError {

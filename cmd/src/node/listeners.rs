@@ -27,20 +27,10 @@ use thiserror::Error;
 pub enum ListenerError {
     /// The socket.
     #[error("listener {name}: cannot listen: {source}; {}", bind_remedy(source))]
-    Bind {
-        /// The listener.
-        name: String,
-        /// The reason.
-        source: std::io::Error,
-    },
+    Bind { name: String, source: std::io::Error },
     /// Its certificates.
     #[error("listener {name}: {source}")]
-    Tls {
-        /// The listener.
-        name: String,
-        /// The reason.
-        source: TlsConfigError,
-    },
+    Tls { name: String, source: TlsConfigError },
 }
 
 /// Where WebSocket clients are served unless `ws_path` says otherwise: the usual path, and the one that MQTT.js,

@@ -15,7 +15,6 @@ pub enum LoadError {
     /// One line of a file is wrong, so none of it is used.
     #[error("{path}:{line}: {problem}")]
     Line {
-        /// The file.
         path: PathBuf,
         /// The line, from 1.
         line: usize,
@@ -25,7 +24,6 @@ pub enum LoadError {
     /// A file as a whole is wrong.
     #[error("{path}: {problem}")]
     Content {
-        /// The file.
         path: PathBuf,
         /// What is wrong with it, and what would be right.
         problem: String,
@@ -46,7 +44,6 @@ pub enum LoadError {
     NotConfigured {
         /// Index of the listener.
         listener: usize,
-        /// The provider.
         provider: ProviderKind,
     },
     /// The system's source of randomness failed.
