@@ -415,7 +415,7 @@ fn spawn_shards(
             let _ = sender.send(Command::Auth { req, outcome });
         });
         let (events, wants_sys, beat) = (control.event_sink(shard), control.sys_subscribers(), seed.beat.clone());
-        let authenticator = Box::new(auth.for_shard(shard, reply));
+        let authenticator = Box::new(auth.for_shard(reply));
         let (settings, authorizer, tenants, storage) =
             (settings.clone(), rights.clone(), tenants.clone(), storage.clone());
         async move {

@@ -10,7 +10,6 @@ use bifro_core::tenant::TenantName;
 use std::sync::Arc;
 
 /// Admits anonymous clients from the addresses that the configuration trusts.
-#[derive(Debug)]
 pub(super) struct Anonymous {
     loopback_only: bool,
     ignore_credentials: bool,

@@ -8,7 +8,6 @@ use bifro_core::time::Instant;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use std::collections::HashMap;
-use std::fmt;
 use std::mem;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -80,12 +79,6 @@ impl<V: Clone> AnswerCache<V> {
 
     fn lock(&self, key: &CacheKey) -> MutexGuard<'_, Generations<V>> {
         crate::lock(&self.parts[usize::from(u16::from_le_bytes([key[0], key[1]])) % self.parts.len()])
-    }
-}
-
-impl<V> fmt::Debug for AnswerCache<V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AnswerCache").field("generation_max", &self.generation_max).finish_non_exhaustive()
     }
 }
 

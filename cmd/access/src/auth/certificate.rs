@@ -87,7 +87,6 @@ fn distinguished_name(name: &X509Name<'_>) -> Option<String> {
 }
 
 /// The provider.
-#[derive(Debug)]
 pub(super) struct Certificate {
     config: CertificateConfig,
     /// Tenants, each with the CAs that issue its certificates.

@@ -78,7 +78,7 @@ impl fmt::Debug for Attempt {
 }
 
 /// One way to authenticate.
-pub(super) trait Provider: Send + Sync + fmt::Debug {
+pub(super) trait Provider: Send + Sync {
     /// Begins a step. Runs on shards, so it must not block.
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt;
 
@@ -210,7 +210,7 @@ impl Call {
 }
 
 /// The providers of one listener, in the order in which they are asked.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Chain {
     /// The providers.
     pub(super) providers: Vec<Arc<dyn Provider>>,
@@ -227,7 +227,7 @@ pub(super) struct Chain {
 }
 
 /// Where slow work goes.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Engines {
     /// For CPU-bound work.
     pub(super) pool: Arc<HashPool>,

@@ -280,7 +280,7 @@ pub fn roots(ca_file: Option<&Path>) -> Result<RootCertStore, LoadError> {
 const LOG_INTERVAL_S: u64 = 10;
 
 /// Counts failures, and logs them at a limited rate.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct FailureLog {
     count: AtomicU64,
     logged_at_s: AtomicU64,

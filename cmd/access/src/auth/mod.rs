@@ -61,7 +61,7 @@ use bifro_api_types::users::LoginStep;
 use bifro_core::client::ClientInfo;
 use bifro_core::config::ListenerConfig;
 use bifro_core::credentials::Fingerprint;
-use bifro_core::ids::{ReqId, ShardId};
+use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator, Refusal};
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::time::{Calendar, Instant};
@@ -74,12 +74,18 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 pub type ListenerChains = Vec<Vec<ProviderKind>>;
 
 /// All authentication state of the process. Clones are cheap and share it.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct AuthPlane {
     shared: Arc<Shared>,
 }
 
-#[derive(Debug)]
+/// Shows nothing of the providers, which hold secrets.
+impl fmt::Debug for AuthPlane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AuthPlane")
+    }
+}
+
 struct Shared {
     /// Read once per CONNECT, replaced at reload.
     current: RwLock<Arc<Providers>>,
@@ -165,9 +171,8 @@ impl AuthPlane {
 
     /// The authenticator of one shard. `reply` is called from other threads, once for each step that was not answered
     /// at once.
-    pub fn for_shard(&self, shard: ShardId, reply: Reply) -> ShardAuthenticator {
+    pub fn for_shard(&self, reply: Reply) -> ShardAuthenticator {
         ShardAuthenticator {
-            shard,
             shared: Arc::clone(&self.shared),
             reply,
             calendar: Calendar::default(),
@@ -313,19 +318,12 @@ const PRUNE_MIN: usize = 64;
 
 /// One shard's access to the [`AuthPlane`].
 pub struct ShardAuthenticator {
-    shard: ShardId,
     shared: Arc<Shared>,
     reply: Reply,
     calendar: Calendar,
     /// Steps that were not answered at once. A finished step has a dead reference.
     pending: HashMap<ReqId, Weak<Call>>,
     prune_at: usize,
-}
-
-impl fmt::Debug for ShardAuthenticator {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ShardAuthenticator").field("shard", &self.shard).finish_non_exhaustive()
-    }
 }
 
 impl ShardAuthenticator {

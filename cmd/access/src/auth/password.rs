@@ -28,7 +28,6 @@ pub const FILE_BYTES_MAX: usize = 16 << 20;
 const COSTS_MAX: usize = 16;
 
 /// One user of the file.
-#[derive(Debug)]
 struct FileUser {
     tenant: Option<TenantName>,
     user: Box<str>,
@@ -37,7 +36,6 @@ struct FileUser {
 }
 
 /// The provider.
-#[derive(Debug)]
 pub(super) struct PasswordFile {
     entries: HashMap<Box<str>, FileUser>,
     decoys: Decoys,
@@ -48,7 +46,6 @@ pub(super) struct PasswordFile {
 
 /// Hashes to verify unknown users against, with the result ignored: one real hash of each cost. A name always maps to
 /// the same decoy, on all nodes with this file and across restarts, as if it had a hash of its own.
-#[derive(Debug)]
 struct Decoys {
     hashes: Vec<Arc<PasswordHash>>,
     key: hmac::Key,

@@ -174,7 +174,7 @@ fn a_malformed_line_refuses_the_whole_file() {
     for bad in ["alice", ":", "alice:", "a/b/c:x", &good, &costly.replace("alice", "bob"), &other, "bob:$argon2id$v=19"]
     {
         let file = TempFile::new(&format!("{good}\n# comment\n{bad}\n"));
-        let error = read_entries(file.path()).expect_err(bad).to_string();
+        let error = read_entries(file.path()).err().expect(bad).to_string();
         assert!(error.contains(":3: "), "{bad:?}: {error}");
     }
     let binary = TempFile::bytes(b"alice:\xff\n");

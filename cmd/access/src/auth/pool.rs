@@ -10,7 +10,6 @@ use crate::turns::{FairTurns, Turn};
 use bifro_core::lanes::Lanes;
 use bifro_core::plugin::Refusal;
 use bifro_core::tenant::TenantName;
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -22,7 +21,6 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) type Slot = Turn;
 
 /// A fixed number of threads and a bounded queue before them. The threads end when the pool is gone.
-#[derive(Debug)]
 pub(super) struct HashPool {
     queue: Arc<Queue>,
     slots: FairTurns,
@@ -39,12 +37,6 @@ struct Queue {
 struct Waiting {
     jobs: Lanes<TenantName, (Slot, Job)>,
     is_closed: bool,
-}
-
-impl fmt::Debug for Queue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Queue")
-    }
 }
 
 impl Queue {

@@ -20,7 +20,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// One load of the configuration.
-#[derive(Debug)]
 pub(super) struct Providers {
     pub(super) chains: Vec<Arc<Chain>>,
     pub(super) password: Option<Arc<PasswordFile>>,

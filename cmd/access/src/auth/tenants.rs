@@ -10,7 +10,7 @@ use bifro_core::tenant::{DEFAULT_TENANT, TenantName};
 use std::collections::{HashMap, HashSet};
 
 /// The tenants of one listener. By default it has none, and the credentials decide.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(super) struct ListenerTenants {
     by_server_name: HashMap<Box<str>, TenantName>,
     otherwise: Option<TenantName>,

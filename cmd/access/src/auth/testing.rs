@@ -3,7 +3,7 @@
 use super::chain::{Answer, Attempt};
 use super::{AuthConfig, AuthPlane, ProviderKind, ShardAuthenticator};
 use bifro_core::client::{ClientInfo, Transport, Version};
-use bifro_core::ids::{ReqId, ShardId};
+use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator, EnhancedAuth, Grant, Refusal};
 use bifro_core::time::Instant;
 use std::net::SocketAddr;
@@ -137,7 +137,6 @@ impl Drop for Runtime {
 }
 
 /// A plane, its runtime and one shard.
-#[derive(Debug)]
 pub(crate) struct Plane {
     pub(crate) plane: AuthPlane,
     pub(crate) shard: ShardAuthenticator,
@@ -160,7 +159,7 @@ impl Plane {
         let reply = move |req, outcome| {
             let _ = sender.lock().expect("no test panics inside").send((req, outcome));
         };
-        let shard = plane.for_shard(ShardId(0), Arc::new(reply));
+        let shard = plane.for_shard(Arc::new(reply));
         Self { plane, shard, answers, next: 0, _runtime: runtime }
     }
 

@@ -167,7 +167,6 @@ pub trait UserSource: Send + Sync + fmt::Debug {
 }
 
 /// The provider.
-#[derive(Debug)]
 pub(super) struct Users {
     /// By hash and password, so a change of the password needs no invalidation.
     verified: AnswerCache<()>,

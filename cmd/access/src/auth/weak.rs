@@ -3,7 +3,6 @@
 use super::users::PASSWORD_BYTES_MAX;
 use crate::lock;
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -23,12 +22,6 @@ pub struct WeakLogins {
     is_enabled: AtomicBool,
     waiting: Mutex<VecDeque<WeakLogin>>,
     postponed: AtomicU64,
-}
-
-impl fmt::Debug for WeakLogins {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WeakLogins")
-    }
 }
 
 impl WeakLogins {

@@ -39,7 +39,6 @@ use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Response, StatusCode, Url};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,13 +58,6 @@ pub(super) struct Webhook {
     ttl: Duration,
     negative_ttl: Duration,
     failures: FailureLog,
-}
-
-impl fmt::Debug for Webhook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // No headers: they hold secrets.
-        f.debug_struct("Webhook").field("url", &self.url.as_str()).finish_non_exhaustive()
-    }
 }
 
 /// What the service decided.

@@ -368,7 +368,7 @@ fn urls_and_headers_are_checked_at_load() {
     let fails = |change: &dyn Fn(&mut HttpConfig)| {
         let mut http = config("http://127.0.0.1:1/");
         change(&mut http);
-        Webhook::new(&http).expect_err("refused").to_string()
+        Webhook::new(&http).err().expect("refused").to_string()
     };
     assert!(fails(&|http| http.url = "ftp://127.0.0.1/".to_owned()).contains("must be http or https"));
     assert!(fails(&|http| http.url = "http://user:pw@127.0.0.1/".to_owned()).contains("put them into a header"));

@@ -9,7 +9,6 @@ use crate::postgres::server::Server as PostgresServer;
 use crate::{ConfigError, credentials};
 use bifro_api_types::connectors::ConnectorConfig;
 use futures_util::future::BoxFuture;
-use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -95,12 +94,6 @@ struct Unanswered<'a>(&'a Pool);
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         self.0.idle().clear();
-    }
-}
-
-impl fmt::Debug for Pool {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pool").finish_non_exhaustive()
     }
 }
 

@@ -5,7 +5,7 @@ use crate::{Cli, Console, CtlError};
 use bifro_access::auth::config::{PasswordFileConfig, ScramConfig};
 use bifro_access::auth::{AuthConfig, AuthPlane, ProviderKind};
 use bifro_core::client::{Transport, Version};
-use bifro_core::ids::{ReqId, ShardId};
+use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
 use bifro_core::time::Instant;
 use clap::Parser;
@@ -35,7 +35,7 @@ fn log_in(config: &AuthConfig, provider: ProviderKind, user: &str, password: &st
         enhanced: None,
     };
     let (sender, outcomes) = mpsc::channel();
-    let mut shard = plane.for_shard(ShardId(0), Arc::new(move |_, outcome| drop(sender.send(outcome))));
+    let mut shard = plane.for_shard(Arc::new(move |_, outcome| drop(sender.send(outcome))));
     let at_once = shard.start(ReqId(1), request, Instant::from_micros(1));
     at_once.unwrap_or_else(|| outcomes.recv_timeout(Duration::from_secs(60)).expect("every login is answered"))
 }

@@ -43,7 +43,6 @@ const VERIFIED_TTL: Duration = Duration::from_secs(300);
 const WARNED_TTL: Duration = Duration::from_secs(60);
 
 /// The provider.
-#[derive(Debug)]
 pub(super) struct Database {
     pool: Pool,
     user_query: Query,

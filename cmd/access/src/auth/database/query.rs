@@ -13,7 +13,6 @@ const ADDRESS: &str = "peerhost";
 /// The values of placeholders, by name. A missing one is NULL.
 pub(super) type Values = BTreeMap<String, String>;
 
-#[derive(Debug)]
 pub(super) struct Query {
     key: &'static str,
     sql: String,

@@ -17,7 +17,6 @@ use std::sync::Arc;
 const METHOD: &str = "JWT";
 
 /// Every configured issuer.
-#[derive(Debug)]
 pub(in crate::auth) struct Issuers {
     /// Never empty; `[auth.jwt]` comes first, if there is one.
     tables: Vec<Arc<Jwt>>,

@@ -13,7 +13,6 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
-use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -93,13 +92,6 @@ pub(super) struct KeySet {
     keys: Vec<VerifyingKey>,
     /// Which keys of a key set were skipped and why, each after a semicolon.
     skipped: String,
-}
-
-impl fmt::Debug for KeySet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ids: Vec<_> = self.keys.iter().map(|key| (&key.id, key.key.family())).collect();
-        f.debug_struct("KeySet").field("keys", &ids).finish()
-    }
 }
 
 #[derive(Deserialize)]

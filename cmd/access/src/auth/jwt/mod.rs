@@ -34,14 +34,12 @@ use std::sync::Arc;
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// Checks the tokens of one table, `[auth.jwt]` or an `[[auth.jwt_issuer]]`.
-#[derive(Debug)]
 struct Jwt {
     config: JwtConfig,
     algorithms: Vec<Algorithm>,
     keys: Keys,
 }
 
-#[derive(Debug)]
 enum Keys {
     Fixed(KeySet),
     Remote(Arc<RemoteKeys>),

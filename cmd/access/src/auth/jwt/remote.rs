@@ -22,7 +22,6 @@ const WAITERS_MAX: usize = 4_096;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The keys and the task that keeps them fresh.
-#[derive(Debug)]
 pub(super) struct RemoteKeys {
     state: watch::Receiver<Fetched>,
     demand: Mutex<Demand>,
@@ -34,7 +33,7 @@ pub(super) struct RemoteKeys {
 }
 
 /// A snapshot of the key set.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Fetched {
     /// `None` until a fetch has succeeded.
     pub(super) keys: Option<Arc<KeySet>>,
@@ -43,7 +42,7 @@ pub(super) struct Fetched {
 }
 
 /// The last fetch that a token caused.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Demand {
     at: Option<Instant>,
     /// [`Fetched::finished`] at that time. The fetch is in progress until that count changes.

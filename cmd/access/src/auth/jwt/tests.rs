@@ -394,7 +394,7 @@ fn unusable_keys_are_refused_at_load() {
     let runtime = Runtime::start();
     let load = |text: String| {
         let config = config(&text).jwt.expect("just set");
-        Jwt::load(&config, &runtime.handle, None).expect_err("refused").to_string()
+        Jwt::load(&config, &runtime.handle, None).err().expect("refused").to_string()
     };
     let file = |content: &str| TempFile::new(content);
     let short = file("short");

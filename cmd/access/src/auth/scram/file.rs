@@ -12,7 +12,6 @@ use bifro_core::tenant::TenantName;
 use ring::pbkdf2;
 use ring::rand::{SystemRandom, generate};
 use std::collections::HashMap;
-use std::fmt;
 use std::num::NonZeroU32;
 use std::path::Path;
 
@@ -44,7 +43,7 @@ pub struct Credential {
 }
 
 /// The owner of a credential.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Identity {
     pub(super) tenant: Option<TenantName>,
     pub(super) user: Box<str>,
@@ -64,12 +63,6 @@ pub(in crate::auth) struct ScramFile {
     /// Derived from the file, so that decoys are the same on every node that has it, and after a restart.
     decoy_key: Key,
     decoy_iterations: u32,
-}
-
-impl fmt::Debug for ScramFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ScramFile").field("users", &self.credentials.len()).finish_non_exhaustive()
-    }
 }
 
 impl ScramFile {
@@ -132,13 +125,6 @@ impl ScramFile {
             server_key: material,
             identity: None,
         }
-    }
-}
-
-impl fmt::Debug for Credential {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Omit the keys, since this may be logged.
-        f.debug_struct("Credential").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 

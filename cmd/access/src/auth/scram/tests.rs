@@ -133,7 +133,7 @@ fn a_malformed_line_refuses_the_whole_file() {
         format!("bob:{good}"),
     ] {
         let file = TempFile::new(&format!("bob:{good}\n{bad}\n"));
-        let error = ScramFile::load(file.path()).expect_err(&bad).to_string();
+        let error = ScramFile::load(file.path()).err().expect(&bad).to_string();
         assert!(error.contains(":2: "), "{error}");
     }
 }

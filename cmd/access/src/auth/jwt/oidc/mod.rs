@@ -87,14 +87,11 @@ struct Tokens {
 }
 
 /// Shows no secret.
-macro_rules! opaque {
-    ($($name:ident),+) => {$(impl std::fmt::Debug for $name {
-        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str(stringify!($name))
-        }
-    })+};
+impl std::fmt::Debug for Provider {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Provider")
+    }
 }
-opaque!(Callback, Provider);
 
 /// With an empty purpose, this is the challenge of PKCE.
 fn derive(purpose: &str, verifier: &str) -> String {

@@ -67,14 +67,14 @@ fn a_key_that_would_refuse_every_token_is_refused() {
     for (key, remedy) in [(RSA_1024, "use 2048 to 8192 bits"), (P_521, "P-256 or P-384"), (SECP256K1, "P-256 or P-384")]
     {
         let file = TempFile::new(&format!("-----BEGIN PUBLIC KEY-----\n{key}\n-----END PUBLIC KEY-----\n"));
-        let error = KeySet::from_pem_file(file.path()).expect_err(key).to_string();
+        let error = KeySet::from_pem_file(file.path()).err().expect(key).to_string();
         assert!(error.contains(remedy), "{error}");
     }
     let samples: Value = serde_json::from_str(SAMPLES).expect("JSON");
     let mut p256 = samples["keys"].as_array().expect("a list").iter().find(|key| key["crv"] == "P-256").cloned();
     p256.as_mut().expect("a sample")["alg"] = "ES384".into();
     let short = json!({"kty": "RSA", "n": URL_SAFE_NO_PAD.encode([0xff; 128]), "e": "AQAB"});
-    let error = KeySet::from_jwks(json!({"keys": [p256, short]}).to_string().as_bytes(), false).expect_err("no key");
+    let error = KeySet::from_jwks(json!({"keys": [p256, short]}).to_string().as_bytes(), false).err().expect("no key");
     assert!(
         error.contains("keys[0] has an alg that does not fit") && error.contains("keys[1] is an RSA key"),
         "{error}"
