@@ -360,7 +360,8 @@ fn check_all_publishers(cluster: &mut Cluster, confirmed: &Confirmed) {
 /// Links are cut at random. The other end notices within the lease.
 #[test]
 fn a_publish_after_suback_matches_on_every_node_whatever_becomes_of_the_links() {
-    for seed in 0..60 {
+    // `cargo quick` asks for fewer cases.
+    for seed in 0..u64::from(proptest::test_runner::Config::default().cases.min(60)) {
         let mut cluster = Cluster::new(seed, 3);
         let mut waiting: Vec<(ReqId, Subscriber)> = Vec::new();
         let mut confirmed = Confirmed::new();
