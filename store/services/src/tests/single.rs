@@ -39,19 +39,9 @@ fn every_request_is_completed_within_its_call() {
     let inbox = attached.inbox.expect("a place");
     let client = one.client.clone();
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
-    let completed = one.done(|s, now, req, _, _| {
-        s.ask_inbox(
-            now,
-            req,
-            owner.inbox.0,
-            InboxRequest::Subscribe {
-                owner: owner.claim(),
-                filter: "a/#".into(),
-                options: QOS1,
-                wants_retained: false,
-            },
-        )
-    });
+    let subscribe =
+        InboxRequest::Subscribe { owner: owner.claim(), filter: "a/#".into(), options: QOS1, wants_retained: false };
+    let completed = one.done(|s, now, req, _, _| s.ask_inbox(now, req, inbox.0, subscribe));
     assert!(matches!(completed, Completion::Inbox(_, InboxAnswer::Subscribed(Ok(answer))) if !answer.existed));
     let completed = one.done(|s, now, req, _, tenant| s.add_route(now, req, tenant, "+/b", Some(&group), listener));
     assert!(matches!(completed, Completion::RouteAdded { result: Ok(()), .. }));
@@ -89,14 +79,9 @@ fn every_request_is_completed_within_its_call() {
     let completed = one.done(|s, now, req, _, _| s.detach(now, req, owner, state));
     assert!(matches!(completed, Completion::Inbox(_, InboxAnswer::Detached)));
     let stale = InboxOwner { epoch: 0, ..owner };
-    let completed = one.done(|s, now, req, _, _| {
-        s.ask_inbox(
-            now,
-            req,
-            stale.inbox.0,
-            InboxRequest::Subscribe { owner: stale.claim(), filter: "x".into(), options: QOS1, wants_retained: false },
-        )
-    });
+    let subscribe =
+        InboxRequest::Subscribe { owner: stale.claim(), filter: "x".into(), options: QOS1, wants_retained: false };
+    let completed = one.done(|s, now, req, _, _| s.ask_inbox(now, req, inbox.0, subscribe));
     assert!(matches!(completed, Completion::Inbox(_, InboxAnswer::Subscribed(Err(PortError::NotOwner)))));
 }
 

@@ -459,24 +459,7 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
             _ => format!("{request:?}"),
         },
         Effect::Commit(done) => format!("commit {:?}", done.iter().map(|seq| seq.0).collect::<Vec<_>>()),
-        Effect::Detach { state, .. } => {
-            let text = |message: &InboxMessage| String::from_utf8_lossy(message.message.payload()).into_owned();
-            let in_flight: Vec<_> = (state.in_flight.iter())
-                .map(|(id, released, left)| match left {
-                    Left::Stored(seq) => format!("({id}, {released}, {})", seq.0),
-                    Left::Unstored(message) => format!("({id}, {released}, {} q{})", text(message), message.qos as u8),
-                })
-                .collect();
-            let waiting = state.waiting.iter().fold(String::new(), |all, message| all + " waiting=" + &text(message));
-            let will =
-                state.will.as_ref().map_or(String::new(), |(delay, will)| format!(" will={} {delay:?}", will.topic()));
-            format!(
-                "detach expiry={} qos2={:?} in_flight=[{}]{waiting}{will}",
-                state.expiry_s,
-                state.received_qos2,
-                in_flight.join(", ")
-            )
-        }
+        Effect::Detach { state, .. } => detach_line(state),
         Effect::HandBack(seqs) => format!("hand back {seqs:?}"),
         Effect::Redeliver { filter, group, message } => {
             format!("redeliver {filter} {} {}", group.name, String::from_utf8_lossy(message.payload()))
@@ -487,4 +470,22 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
         Effect::Close(closed) => format!("close {closed:?}"),
     };
     Some(text.to_string())
+}
+
+fn detach_line(state: &bifro_core::ports::DetachState) -> String {
+    let text = |message: &InboxMessage| String::from_utf8_lossy(message.message.payload()).into_owned();
+    let in_flight: Vec<_> = (state.in_flight.iter())
+        .map(|(id, released, left)| match left {
+            Left::Stored(seq) => format!("({id}, {released}, {})", seq.0),
+            Left::Unstored(message) => format!("({id}, {released}, {} q{})", text(message), message.qos as u8),
+        })
+        .collect();
+    let waiting = state.waiting.iter().fold(String::new(), |all, message| all + " waiting=" + &text(message));
+    let will = state.will.as_ref().map_or(String::new(), |(delay, will)| format!(" will={} {delay:?}", will.topic()));
+    format!(
+        "detach expiry={} qos2={:?} in_flight=[{}]{waiting}{will}",
+        state.expiry_s,
+        state.received_qos2,
+        in_flight.join(", ")
+    )
 }
