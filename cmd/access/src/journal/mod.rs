@@ -120,11 +120,11 @@ impl Journal {
         if self.lacks_records.load(SeqCst) {
             return Ok(false);
         }
-        match *state {
-            State::Whole { .. } if new.is_empty() => {}
+        // If a step fails, the file stays stale.
+        match std::mem::replace(state, State::Stale) {
+            whole @ State::Whole { .. } if new.is_empty() => *state = whole,
             State::Whole { bytes, .. } if !self.has_length(bytes)? => self.repair(owner, state)?,
             State::Whole { records, bytes, checked } if records <= 2 * current + OUTDATED_MAX => {
-                *state = State::Stale;
                 let (file, line) = (OpenOptions::new().write(true).open(&self.path)?, lines::line(new));
                 file.write_all_at(&line, bytes)?;
                 file.sync_data()?;

@@ -124,3 +124,18 @@ fn damage_to_an_open_journal_is_repaired_from_memory() {
     assert!(add(&mut owner, 444));
     assert_eq!(open::<u32>(&path).1, owner.1);
 }
+
+#[test]
+fn records_are_saved_by_the_next_call_if_the_file_could_not_be_examined() {
+    let (_dir, path, whole) = saved();
+    let mut owner = open::<u32>(&path);
+    // A link to itself gives an error that does not mean a loss.
+    std::fs::remove_file(&path).unwrap();
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    owner.1.push(444);
+    owner.0.save(&owner, &[444], owner.1.len()).unwrap_err();
+    std::fs::remove_file(&path).unwrap();
+    std::fs::write(&path, whole).unwrap();
+    assert!(owner.0.save(&owner, &[0_u32; 0], owner.1.len()).unwrap());
+    assert_eq!(open::<u32>(&path).1, [111, 222, 333, 444]);
+}
