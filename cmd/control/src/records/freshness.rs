@@ -3,13 +3,13 @@
 use super::{RecordStore, accounts, pauses, replication};
 use crate::Answer;
 use crate::calls::Member;
-use crate::local::tasks::spawn;
+use crate::local::tasks::{join_all, spawn};
 use bifro_access::lock;
 use bifro_protocols::records::{COMPARE_INTERVAL, CatchUp, Fetch, LOOK_INTERVAL, Shelf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How often the start, or a waiting request, checks whether the node has caught up.
 const CATCH_UP_POLL: Duration = Duration::from_millis(20);
@@ -41,13 +41,26 @@ pub async fn until_current(store: &Arc<RecordStore>) {
     while may_be_behind() && look(store) && began.elapsed() < CATCH_UP_WAIT {
         sleep(CATCH_UP_POLL).await;
     }
+    // The first comparison has failed, but another node may be within reach now.
+    if !store.freshness.has_compared() && lock(&store.freshness.catch_up).is_some() {
+        let store = store.clone();
+        // On its own task, because a merge must not be cancelled halfway.
+        let fetching = spawn(async move {
+            let others = store.peers.others();
+            join_all(others.iter().map(|source| fetch(&store, source, Shelf::Directory))).await;
+        });
+        _ = timeout(CATCH_UP_WAIT.saturating_sub(began.elapsed()), fetching).await;
+    }
 }
 
 /// Fetches what the other nodes have, however long that takes. Then it starts the regular comparisons.
 pub(crate) async fn start(store: &Arc<RecordStore>) {
     accounts::report_size(store);
     spawn(pauses::watch(store.clone()));
-    spawn(compare_in_turn(store.clone()));
+    // Apart, so that a disk that stalls while it saves accounts delays no ban.
+    for shelf in [Shelf::Directory, Shelf::Accounts] {
+        spawn(compare_in_turn(store.clone(), shelf));
+    }
     if store.local.state.seeds.is_none() {
         return store.freshness.has_compared.store(true, Relaxed);
     }
@@ -83,7 +96,8 @@ fn look(store: &Arc<RecordStore>) -> bool {
 }
 
 async fn carry_out(store: Arc<RecordStore>, order: Fetch, source: Member) {
-    let is_complete = fetch_all(&store, &source).await.is_ok();
+    let is_complete =
+        fetch(&store, &source, Shelf::Directory).await.is_ok() && fetch(&store, &source, Shelf::Accounts).await.is_ok();
     let now = store.local.clock.now();
     lock(&store.freshness.catch_up).as_mut().expect("it has given the order").handle_fetched(order, is_complete, now);
     if is_complete {
@@ -91,21 +105,30 @@ async fn carry_out(store: Arc<RecordStore>, order: Fetch, source: Member) {
     }
 }
 
-async fn fetch_all(store: &RecordStore, source: &Member) -> Answer<()> {
-    replication::fetch(store, source, Shelf::Directory).await?;
-    store.freshness.has_compared.store(true, Relaxed);
-    let _turn = store.freshness.fetching_accounts.lock().await;
-    replication::fetch(store, source, Shelf::Accounts).await
+async fn fetch(store: &RecordStore, source: &Member, shelf: Shelf) -> Answer<()> {
+    match shelf {
+        Shelf::Directory => {
+            replication::fetch(store, source, shelf).await?;
+            store.freshness.has_compared.store(true, Relaxed);
+            Ok(())
+        }
+        Shelf::Accounts => {
+            let _turn = store.freshness.fetching_accounts.lock().await;
+            replication::fetch(store, source, shelf).await
+        }
+    }
 }
 
-async fn compare_in_turn(store: Arc<RecordStore>) {
+async fn compare_in_turn(store: Arc<RecordStore>, shelf: Shelf) {
     for round in 0..usize::MAX {
-        replication::enforce(&store, Vec::new()).await;
+        if shelf == Shelf::Directory {
+            replication::enforce(&store, Vec::new()).await;
+        }
         sleep(COMPARE_INTERVAL).await;
         let others = store.peers.others();
         if let Some(other) = round.checked_rem(others.len()) {
             // A later round tries again.
-            _ = fetch_all(&store, &others[other]).await;
+            _ = fetch(&store, &others[other], shelf).await;
         }
     }
 }
