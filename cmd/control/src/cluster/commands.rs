@@ -13,13 +13,13 @@ use bifro_core::ids::NodeId;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::timing::api::SHARD_TIMEOUT;
-use bifro_core::timing::{ADMIN_COMMAND_TIMEOUT, ADMIN_QUERY_TIMEOUT};
+use bifro_core::timing::{ADMIN_COMMAND_RETRY, ADMIN_COMMAND_TIMEOUT, ADMIN_QUERY_TIMEOUT};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 calls! { Local: ReportLoad = "report_load", SetDraining = "set_draining", Leave = "leave", OnRanges = "on_ranges" }
 
@@ -42,7 +42,7 @@ pub(super) fn own_load(local: &Local) -> Load {
         connections: u32::try_from(sum(|metrics| metrics.connections.read())).unwrap_or(u32::MAX),
         replicas: ranges(sum(|metrics| metrics.ranges_held.read()) + u64::from(owes_retained)),
         led: ranges(sum(|metrics| metrics.ranges_led.read())),
-        listeners: u16::try_from(local.listeners().len()).unwrap_or(u16::MAX),
+        listeners: u16::try_from(local.listener_count).unwrap_or(u16::MAX),
         retained: u32::try_from(retained).unwrap_or(u32::MAX),
     };
     Load { page, is_draining }
@@ -107,9 +107,12 @@ impl Call for OnRanges {
 
 async fn ask_within<C: v0_5::Command>(peers: &Peers, member: &Member, call: C, within: Duration) -> Option<C::Answer> {
     let asked = async {
-        match peers.call_directly(member, call.clone(), within).await {
-            Err(problem) if problem.older_release => v0_5::ask(peers, member.id, call).await,
-            answer => answer.ok(),
+        loop {
+            match peers.call_directly(member, call.clone(), within).await {
+                Ok(answer) => break Some(answer),
+                Err(problem) if problem.older_release => break v0_5::ask(peers, member.id, call).await,
+                Err(_) => sleep(ADMIN_COMMAND_RETRY).await,
+            }
         }
     };
     timeout(within, asked).await.ok()?

@@ -53,6 +53,8 @@ pub struct Local {
     pub state: AdminState,
     /// None on a node without a disk.
     pub data_dir: Option<PathBuf>,
+    /// Known before the listeners are open.
+    pub(crate) listener_count: usize,
     pub(crate) cursors: Cursors,
     pub(crate) registry: Arc<TenantRegistry>,
     pub policies: Arc<Policies>,
@@ -76,6 +78,7 @@ impl Local {
         let is_durable = config.store.durability != StoreDurability::Volatile;
         Self {
             data_dir: is_durable.then(|| PathBuf::from(&config.node.data_dir)),
+            listener_count: config.listener.len(),
             cursors: Cursors::default(),
             shards: Shards::new(state.shards.clone(), state.metrics.len()),
             clock: ClusterClock::new(clock),
