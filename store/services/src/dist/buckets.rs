@@ -8,6 +8,7 @@ use bifro_core::wire;
 /// The first buckets have the members of shared groups. Both numbers are part of the protocol.
 const GROUP_BUCKETS: u16 = 64;
 const PLAIN_BUCKETS: u16 = 512;
+pub(super) const BUCKETS: u16 = GROUP_BUCKETS + PLAIN_BUCKETS;
 
 pub(super) const fn has_groups(bucket: u16) -> bool {
     bucket < GROUP_BUCKETS

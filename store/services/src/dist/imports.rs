@@ -13,7 +13,7 @@
 //! Dropped routes leave the sections in steps, because a dead node may have had millions. One that is still there
 //! costs a needless frame, or a retry for a shared group that has no other member.
 
-use super::buckets::{Digest, Hashed, has_groups};
+use super::buckets::{BUCKETS, Digest, Hashed, has_groups};
 use super::{FromImporter, Route, RouteKey, sort_for_replay};
 use crate::context::Context;
 use crate::leases::{Leases, SyncState};
@@ -148,7 +148,7 @@ impl Imports {
             self.dropped.extend(imported.take_all().map(|routes| (peer, routes)));
         }
         let mut progress = Progress::default();
-        for number in digests.keys().chain(imported.buckets.keys()) {
+        for number in digests.keys().filter(|number| **number < BUCKETS).chain(imported.buckets.keys()) {
             let here = imported.buckets.get(number).map_or_default(|bucket| bucket.digest);
             let there = digests.get(number).copied().unwrap_or_default();
             if here != there {
