@@ -29,17 +29,22 @@
 //! 1. `connect/admission.rs` authenticates the client, and takes its client id.
 //! 2. `disconnect/ending.rs` ends an older connection with that id.
 //! 3. `connect/arrivals.rs` lets the client wait if too many connect at once.
-//! 4. `connect/attach.rs` attaches it to its stored session. The session writes CONNACK.
+//! 4. `hub/port.rs` asks the range's leader to attach it to its stored session. `connect/attach.rs` takes the answer,
+//!    and the session writes CONNACK.
 //! 5. `clients/flush.rs` sends it at the end of the turn.
 //!
 //! # A PUBLISH for a persistent session
 //! 1. `broker/packets.rs` passes the packet to its session, and the message to the router.
-//! 2. `publish/routing.rs` finds the receivers. `publish/storing.rs` asks to store the message in their inboxes.
-//! 3. `hub/driver.rs` passes that request to the [services](bifro_services). If another node leads the inbox's range,
-//!    the message first goes there: by `publish/nodes.rs` and `hub/remotes.rs` to its `cluster/receiving.rs`.
-//! 4. `broker/completions.rs` gets the answer when the message is durable. After the last answer,
-//!    `publish/pending.rs` lets the publisher's session write PUBACK.
-//! 5. On the subscriber's shard, `session/inbox.rs` passes the message from the inbox to the session.
+//! 2. `publish/fifo.rs` looks up the receivers, and `publish/routing.rs` hands the message out.
+//! 3. If another node leads the inbox's range, `publish/nodes.rs` and `hub/remotes.rs` forward the message. There,
+//!    `cluster/receiving.rs` gives it to the router, which looks up the receivers again.
+//! 4. On the leader, `publish/storing.rs` asks the [services](bifro_services) to store it, through `hub/driver.rs`.
+//!    `broker/completions.rs` gets the answer when the message is durable.
+//! 5. `publish/pending.rs` counts the answers. The leader replies to the publisher's node, where `publish/nodes.rs`
+//!    takes the reply. After the last answer, the publisher's session writes PUBACK.
+//!
+//! If the subscriber is connected, or when it returns, `session/inbox.rs` on its shard passes the message to its
+//! session. This can happen before PUBACK.
 //!
 //! # Invariants
 //! - A connection lives and dies on the shard that accepted it.

@@ -17,6 +17,9 @@
 //! | `leases` | until when the routes of other nodes are valid |
 //! | `links` | the other nodes and the links to them |
 //!
+//! `router` has the entry points and the turn. `ranges` holds effects until their changes are durable. `wire` encodes
+//! the messages between nodes.
+//!
 //! # Where state lives
 //! | state | place | stored |
 //! |---|---|---|

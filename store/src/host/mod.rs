@@ -2,7 +2,7 @@
 //! disk.
 //!
 //! ```text
-//! machine ─ changes of a turn ─► Host::record ─► one proposal per range ─► Raft ─► one batch a turn ─► log, one sync
+//! machine ─ changes of a turn ─► Host::record ─► proposals of the range ─► Raft ─► batches of turns ─► log, one sync
 //!    ▲                                                                      │
 //!    └─ answers that waited for the gate ◄─ gate applied ◄─ entry applied to the range's KvSpace ◄┘ durable, committed
 //! ```

@@ -7,7 +7,7 @@
 //! | check bans again; join the tenant | `Identify` | [`admission`] |
 //! | take the client id; `disconnect/ending.rs` ends its old connection | `Register` | [`admission`] |
 //! | wait for a turn, if a whole fleet connects | | [`arrivals`] |
-//! | attach to the stored session, or discard it | `Attach`, `Discard` | [`attach`] |
+//! | attach to the stored session, or discard it | `Attach`, `Discard` | `hub/port.rs`, [`attach`] |
 //! | the session has written CONNACK, which `clients/flush.rs` sends | `Connected` | `broker/effects.rs` |
 
 pub(crate) mod admission;

@@ -2,8 +2,9 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | [`event`] | takes every input of the router |
 //! | [`routing`] | hands a message to its receivers |
-//! | [`fifo`], [`barrier`] | the order of one publisher's messages, while one of them waits |
+//! | [`fifo`], [`barrier`] | looks up the receivers, and keeps the order of one publisher's messages |
 //! | [`blobs`] | large payloads, which travel apart from their messages |
 //! | [`large`] | limits the large payloads that travel in their messages |
 //! | [`outbox`], [`resending`] | messages whose destination has no leader, or has not answered |

@@ -9,6 +9,9 @@
 //!                         │  └───────────────► ended ◄───────────────────┘
 //!                         └─ attach again: a new epoch, the old owner is fenced off
 //! ```
+//! `table` attaches and resumes sessions, and `insert` stores messages. `session` and `queue` hold the state of one
+//! session, and `accounts` writes its records.
+//!
 //! Invariants:
 //! - A session has at most one owner. Every attach takes a new epoch; a request with an older one changes nothing.
 //! - A publisher is answered when its message is durable, or when the client has acknowledged it ([`ahead`]).

@@ -5,8 +5,8 @@
 //! its requests and answers between shards and nodes.
 //!
 //! Each client id is managed by one node, which [`registrations`] chooses. On that node, it is managed by the shard
-//! that hosts the client's inbox range. Messages between two shards keep their order, so that shard sees the old
-//! owner's detach, then its unregistration, and only then the new owner's attach.
+//! that hosts the client's inbox range. That node need not lead the range. The old owner unregisters only after its
+//! detach is answered. So the new owner attaches after that, unless the takeover times out.
 
 mod registrations;
 

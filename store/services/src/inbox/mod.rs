@@ -6,7 +6,8 @@
 //!   └────────────┴─────────◄── InboxAnswer ─────────┘
 //! ```
 //! Without replication there is no [`InboxClient`]: a request goes straight to the range's shard. Messages are stored
-//! by [`insertion`], which never leaves the node.
+//! by [`insertion`], which never leaves the node. [`envelope`] addresses requests and answers. [`ranges`] calls the
+//! table, and carries out its effects.
 //!
 //! A new operation needs a variant of [`InboxRequest`], a line in [`execution`], and a method of [`InboxTable`].
 

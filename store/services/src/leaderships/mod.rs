@@ -1,4 +1,4 @@
-//! Tracks the leader of each inbox range and handles leader changes.
+//! Tracks the leader of each inbox range and handles leader changes. [`frames`] carries Raft's messages between nodes.
 //!
 //! # Why no publish misses a range that changes its leader
 //! A leader *announces* "this node leads range r in term t" once its sections have the routes of the range. The

@@ -1,4 +1,5 @@
-//! What a shard does for the replicas on other nodes, beyond Raft's own messages.
+//! What a shard sends to the replicas on other nodes. [`Outbox`] collects Raft's messages into frames. The other parts
+//! handle catching up, snapshots and removal.
 //!
 //! ```text
 //!  leader:  Offers ── chunks of a snapshot ─┬─► CatchUps ─► Outbox ─► frames ─►  follower:  Installs, or Raft

@@ -5,6 +5,8 @@
 //!                  ▲      └─► Bundles ─┘                                                  │
 //!                  └──────────────────────── Throttle ◄───────────────────────────────────┘
 //! ```
+//! With Raft, an entry is applied only when a majority has it too. While one round of entries is under way, the next
+//! ones wait, so the changes of several turns may share an entry.
 
 mod bundles;
 mod checkpoints;
