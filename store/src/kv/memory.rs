@@ -1,5 +1,5 @@
 //! A base in memory, for the simulator and as the model in tests. A commit is durable when it
-//! returns; [`MemoryBase::copy`] is the disk at one moment, to go on from after a crash.
+//! returns; a copy is the disk at one moment, to go on from after a crash.
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 use super::error::KvError;

@@ -1,4 +1,4 @@
-//! Drives the [deletion](bifro_protocols::deletion) of a tenant, and erases its sessions, messages and queues.
+//! Drives the [deletion] of a tenant, and erases its sessions, messages and queues.
 
 use crate::Answer;
 use crate::calls::walk::{self, Part, no_leader};
