@@ -335,6 +335,7 @@ impl Links {
             Some(DatagramEvent::ConnectionEvent(handle, event)) => {
                 if let Some(link) = self.links.get_mut(handle.0).and_then(Option::as_mut) {
                     link.connection.handle_event(event);
+                    link.is_heard_by_relay = back.is_some();
                     self.touch(handle.0);
                 }
             }

@@ -96,6 +96,8 @@ pub(super) struct Link {
     pub(super) touched: bool,
     /// The other end, if it is known and may understand relays.
     pub(super) peer: Option<Place>,
+    /// The last datagram has come through a relay.
+    pub(super) is_heard_by_relay: bool,
     address: SocketAddr,
     end: End,
     stage: Stage,
@@ -134,6 +136,7 @@ impl Link {
             deadline,
             received: (0, now),
             peer: None,
+            is_heard_by_relay: false,
             asked: 0,
             acknowledgements: 0,
             overdue_at: None,
@@ -193,7 +196,7 @@ impl Link {
         }
         if std::mem::replace(&mut self.acknowledgements, frames.acks) != frames.acks {
             self.overdue_at = None;
-            if let Some(peer) = self.peer {
+            if let Some(peer) = self.peer.filter(|_| !self.is_heard_by_relay) {
                 context.ways.handle_acknowledgement(peer);
             }
         }

@@ -50,8 +50,13 @@ impl End {
         self.paced.map_or_else(|| self.clock.now(), |(now, _)| now)
     }
 
-    fn turn(&mut self) {
+    /// Lets the time of one turn pass.
+    fn advance(&mut self) {
         self.paced = self.paced.map(|(now, turn)| (now + turn, turn));
+    }
+
+    fn turn(&mut self) {
+        self.advance();
         self.links.read(self.now(), &mut self.events);
         self.links.transmit(self.now());
     }

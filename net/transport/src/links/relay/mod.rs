@@ -140,7 +140,7 @@ impl Ways {
         self.search(now, peer, Kind::Alarm);
     }
 
-    /// A link has received an acknowledgement from `peer`.
+    /// A link has received an acknowledgement from `peer`, over the direct way.
     pub fn handle_acknowledgement(&mut self, peer: Place) {
         if self.relay_to(peer).is_none() {
             self.ways.remove(&peer);

@@ -4,7 +4,7 @@ use super::*;
 use crate::links::relay::{Header, Kind, Place};
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::Node;
-use bifro_core::timing::{LINK_IDLE, ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
+use bifro_core::timing::{LINK_IDLE, LINK_OVERDUE, RELAY_SEARCH_ROUND, ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
 use std::net::UdpSocket;
 
 const TURN: Duration = Duration::from_millis(1);
@@ -15,6 +15,8 @@ struct Triangle {
     wire: [UdpSocket; 2],
     /// Whether the wire passes on what that end sends.
     is_heard: [bool; 2],
+    /// This end takes no turns.
+    stalled: Option<usize>,
 }
 
 impl Triangle {
@@ -43,7 +45,7 @@ impl Triangle {
             ends[at].links.set_nodes(&others);
             ends[at].pace(TURN);
         }
-        Self { ends, wire, is_heard: [true; 2] }
+        Self { ends, wire, is_heard: [true; 2], stalled: None }
     }
 
     fn link(&mut self) -> [LinkId; 2] {
@@ -58,7 +60,9 @@ impl Triangle {
         while !done(&self.ends) {
             took += TURN;
             assert!(took < PATIENCE, "waited in vain");
-            self.ends.iter_mut().for_each(End::turn);
+            for (at, end) in self.ends.iter_mut().enumerate() {
+                if self.stalled == Some(at) { end.advance() } else { end.turn() }
+            }
             for (from, to) in [(0, 1), (1, 0)] {
                 while let Ok(bytes) = self.wire[from].recv(&mut buffer) {
                     if self.is_heard[from] {
@@ -105,6 +109,26 @@ fn a_link_moves_to_a_relay_within_a_lease_and_back_and_loses_nothing() {
         net.until(|ends| ends.iter().all(|end| end.links.counters().shards_relayed == 0));
         net.pass(2 * LINK_IDLE);
         assert!(net.ends.iter().all(|end| end.downs().is_empty()));
+    }
+}
+
+/// The end that finds a relay first sends its acknowledgements there. They say nothing about the direct way.
+#[test]
+fn both_ends_move_to_a_relay_whichever_node_is_late() {
+    let moments = (0..RELAY_SEARCH_ROUND.as_millis() as u32 / 4).map(|turns| LINK_OVERDUE + turns * TURN);
+    for (late, late_from) in moments.flat_map(|moment| [0, 1, 2].map(|end| (end, moment))) {
+        let mut net = Triangle::new();
+        let links = net.link();
+        net.pass(ROUTE_LEASE);
+        net.is_heard = [true, false];
+        net.ends[1].links.send(links[1], Lane::Control, b"publish").expect("up");
+        net.pass(late_from);
+        net.stalled = Some(late);
+        net.pass(RELAY_SEARCH_ROUND / 2);
+        net.stalled = None;
+        net.pass(ROUTE_LEASE);
+        let relayed = net.ends.each_ref().map(|end| end.links.counters().shards_relayed);
+        assert_eq!(relayed, [1, 1, 0], "end {late} is late from {late_from:?} on");
     }
 }
 
