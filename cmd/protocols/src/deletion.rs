@@ -9,7 +9,8 @@
 //! Every step can be repeated, and the mark goes last. So any node can go on with a deletion that was interrupted.
 //!
 //! Another node may finish first, and then the name may have a new owner. So before each step, a node asks a majority
-//! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
+//! whether the deletion is still the same. Its own records may be old, because it may have been frozen. And a
+//! name gets a new owner only when a majority has saved the end of its deletion. Any two majorities share a node.
 
 use crate::mutation::Mutation;
 use crate::records::{Key, Record, Shelf, Table};
@@ -63,6 +64,27 @@ pub fn goes_on(mark: u64, answers: &[Option<u64>], unanswered: &[Unanswered]) ->
         Some(silent) if unanswered.len() >= answers.len() => Err(Problem::unavailable(&silent.reason)),
         _ => Ok(true),
     }
+}
+
+/// The record that has ended a tenant's deletion. Write it again before the name gets a new owner, and then call
+/// [`check_end`]: it may have reached only a few nodes.
+pub fn end_of(directory: &Table, tenant: &str) -> Option<Record> {
+    directory.get(&mark_of(tenant)).filter(|mark| mark.is_deleted()).cloned()
+}
+
+/// Checks that a majority of the `nodes` has saved the end of a deletion.
+///
+/// # Errors
+/// If too many have `missed` it. They could go on with the deletion, and delete the new owner.
+pub fn check_end(nodes: usize, missed: &[Unanswered]) -> Result<(), Problem> {
+    if 2 * missed.len() < nodes || Mutation::ReopenWithoutMajority.is_planted() {
+        return Ok(());
+    }
+    let reasons = Vec::from_iter(missed.iter().map(|node| &*node.reason)).join("; ");
+    Err(Problem::unavailable(format!(
+        "a deleted tenant can be created again only with a majority of the nodes ({reasons}): repeat this when they \
+         are back"
+    )))
 }
 
 /// What the driver does next. If that fails, it calls [`Deletion::handle_failure`].
@@ -153,6 +175,13 @@ mod tests {
         assert_eq!(goes_on(5, &[None, Some(4)], &silent), Ok(true), "that is the end of an earlier deletion");
         assert_eq!(goes_on(5, &[None], &silent), Err(Problem::unavailable("it is dead")));
         assert_eq!(goes_on(5, &[Some(6)], &silent), Ok(false));
+    }
+
+    #[test]
+    fn a_name_opens_only_if_a_majority_has_the_end() {
+        let missed = [2, 3].map(|node| Unanswered::of(NodeId(node), "it is dead"));
+        assert_eq!([1, 2, 3].map(|nodes| check_end(nodes, &missed[..nodes / 2]).is_ok()), [true, false, true]);
+        assert_eq!([3, 4, 5].map(|nodes| check_end(nodes, &missed).is_ok()), [false, false, true]);
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub enum Mutation {
     TakeLateRounds,
     /// A deletion goes on without the answers of a majority.
     DeleteWithoutMajority,
+    /// A name gets a new owner although only a minority knows that its deletion has ended.
+    ReopenWithoutMajority,
     /// A deletion does not look again for data that was still on its way.
     EraseOnlyOnce,
     /// A reader goes on although its leader no longer chooses it.
@@ -36,7 +38,7 @@ std::thread_local! {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::StampByClock,
         Self::ForgetDeletionFirst,
         Self::TakeVoidAccounts,
@@ -46,6 +48,7 @@ impl Mutation {
         Self::GrowAtOnce,
         Self::TakeLateRounds,
         Self::DeleteWithoutMajority,
+        Self::ReopenWithoutMajority,
         Self::EraseOnlyOnce,
         Self::ReadUnchosen,
     ];

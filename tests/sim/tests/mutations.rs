@@ -176,7 +176,7 @@ fn every_mistake_planted_in_the_control_plane_is_found_by_its_invariant() {
             ControlMutation::AcknowledgeOneDisk => "is acknowledged on 1 disks",
             ControlMutation::TrustAfterPause => "admits clients without",
             ControlMutation::GrowAtOnce | ControlMutation::TakeLateRounds => "above the limit",
-            ControlMutation::DeleteWithoutMajority => "a new owner has lost",
+            ControlMutation::DeleteWithoutMajority | ControlMutation::ReopenWithoutMajority => "a new owner has lost",
             ControlMutation::EraseOnlyOnce => "leaves data behind",
             ControlMutation::ReadUnchosen => "has readers with the epochs",
         };

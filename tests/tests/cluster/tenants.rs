@@ -136,6 +136,20 @@ fn a_node_that_was_frozen_during_a_deletion_spares_the_next_owner() {
     assert!(nodes.iter().all(|node| heir.connect(door(node)).is_ok()));
 }
 
+/// The other two could have missed the end of the deletion, and go on with it.
+#[test]
+fn a_node_without_a_majority_gives_no_deleted_name_to_a_new_owner() {
+    let mut nodes = three_nodes();
+    let (api, name) = (Api::of(&nodes[0]), json!({ "tenant": "acme" }));
+    Device::add(&api, "acme", "d");
+    api.until("DELETE /tenant", &name, |deletion| deletion["done"] == true);
+    let mut crashed = Vec::from_iter(nodes.drain(1..).map(Broker::crash));
+    let (status, problem) = api.call("POST /tenants", &name);
+    assert!(status == 503 && problem.to_string().contains("only with a majority"), "{status}: {problem}");
+    let _second = crashed.remove(0).restart();
+    api.until("POST /tenants", &name, |_| true);
+}
+
 fn received(api: &Api) -> [Value; 2] {
     let of_acme = json!({ "tenant": "acme" });
     let days = api.list("/usage", &of_acme).iter().filter_map(|day| day["messages_received"].as_u64()).sum::<u64>();

@@ -117,6 +117,15 @@ pub(crate) async fn delete(deletions: &Arc<Deletions>, tenant: String) -> Answer
     Ok(progress.borrow().clone())
 }
 
+/// Makes sure that no node can go on with the tenant's deletion, so that the name can get a new owner.
+pub(crate) async fn confirm_end(store: &RecordStore, tenant: &str) -> Answer<()> {
+    // The end of an old deletion is forgotten.
+    let Some(end) = deletion::end_of(&store.directory.table(), tenant) else { return Ok(()) };
+    let (live, absent) = store.peers.members_in_any_state();
+    let missed = replication::send(&store.peers, Shelf::Directory, vec![end]).await?;
+    deletion::check_end(live.len() + absent.len(), &missed)
+}
+
 /// Goes on with the deletions that were under way when this node stopped.
 pub(crate) fn start(deletions: &Arc<Deletions>) {
     let names = deletions.store.local.policies.names(|_| true);

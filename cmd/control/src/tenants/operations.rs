@@ -72,6 +72,10 @@ pub async fn set_tenant(store: Arc<RecordStore>, who: Principal, new: TenantChan
 
 pub async fn create_tenant(store: Arc<RecordStore>, who: Principal, new: NewTenant) -> Answer<Changed> {
     let tenant = who.tenant(Some(new.tenant))?;
+    if store.local.policies.is_deleted(&tenant) {
+        deletion::confirm_end(&store, &tenant).await?;
+    }
+    // Another request may have changed the tenant meanwhile.
     let mut records = checked_records(&store, &tenant, flatten(new.settings))?;
     if store.local.policies.is_deleted(&tenant) {
         for key in closure_of(&tenant) {

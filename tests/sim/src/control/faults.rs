@@ -1,7 +1,7 @@
 //! Injects the faults of an episode, and heals them.
 
 use super::cluster::{Cluster, Machine};
-use super::invariants::caught_up;
+use super::invariants::{caught_up, new_owner};
 use super::{Kind, drivers};
 use bifro_core::timing::ROUTE_LEASE;
 use std::rc::Rc;
@@ -81,11 +81,16 @@ fn can_lose_a_disk(cluster: &Cluster) -> bool {
     machines.len() > 1 && machines.iter().all(|machine| machine.disk.borrow().iter().all(Option::is_some))
 }
 
+fn note_other_disks(cluster: &Cluster) {
+    cluster.ledger.borrow_mut().note_other_disks(&cluster.machines());
+    new_owner::note_other_disks(cluster);
+}
+
 fn damage(cluster: &Rc<Cluster>, machine: &Machine) {
     if can_lose_a_disk(cluster) {
         crash(cluster, machine);
         machine.disk.replace([None, None]);
-        cluster.ledger.borrow_mut().note_other_disks(&cluster.machines());
+        note_other_disks(cluster);
     }
 }
 
@@ -122,5 +127,5 @@ fn change_members(cluster: &Rc<Cluster>, machine: &Machine) {
         drivers::start(cluster, cluster.machines().last().expect("it was just added"));
         cluster.report.borrow_mut().joins += 1;
     }
-    cluster.ledger.borrow_mut().note_other_disks(&cluster.machines());
+    note_other_disks(cluster);
 }

@@ -2,13 +2,14 @@
 
 use super::cluster::{Cluster, Node};
 use super::drivers::{deletion, records};
-use bifro_protocols::deletion::{SETTINGS, closure_of, mark_of};
+use bifro_protocols::deletion::{SETTINGS, closure_of};
 use bifro_protocols::records::{Key, Record, Shelf, day_of};
 use std::rc::Rc;
 use std::time::Duration;
 
 const PAUSE_BETWEEN_CHANGES_MAX: Duration = Duration::from_millis(800);
 const PAUSE_BETWEEN_STEPS_MAX: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bans end early here, so that runs of minutes see records being forgotten.
 const BAN_MAX: Duration = Duration::from_secs(10);
 /// Few keys, so that writes meet.
@@ -90,26 +91,20 @@ fn set_up(node: &Rc<Node>, tenant: &str, mut records: Vec<Record>) -> Vec<Record
     [write(node, Shelf::Directory, records), write_account(node, Key::User { tenant, name: "u" }, Some(1))].concat()
 }
 
-/// Gives the name to a new owner, once a majority has the end of its deletion. The later change wins by the clocks, so
-/// the new owner also waits until its node's clock has passed the versions that the name had by then.
+/// Gives the name to a new owner, once a node has confirmed the end of its last deletion. The later change wins by the
+/// clocks, so the new owner also waits until its node's clock has passed the versions that the name had by then.
 async fn create_again(cluster: Rc<Cluster>, name: String) {
-    let (mark, mut horizon) = (mark_of(&name), None);
     while !cluster.is_healed.get() {
         let Some(node) = next_step(&cluster).await else { continue };
+        let confirm = |node| deletion::confirm_end(node, name.clone());
+        let Ok(Some(end)) = node.call(node.process, REQUEST_TIMEOUT, confirm).answer().await else { continue };
         let deletion::Tenant { newest_mark, newest_write, .. } = cluster.tenants.borrow()[&name];
-        let machines = cluster.machines();
-        let ends = machines.iter().filter_map(|machine| machine.saved(Shelf::Directory)?.deleted_at(&mark));
-        if 2 * ends.filter(|&end| end > newest_mark).count() > machines.len() {
-            horizon.get_or_insert((newest_write, cluster.ledger.borrow().disk_changes));
-        }
-        let knows_end = node.records.table(Shelf::Directory).deleted_at(&mark).is_some();
-        if let Some((_, disk_changes)) = horizon.filter(|(version, _)| knows_end && node.date().0 > *version) {
+        let serves = cluster.serving_nodes().iter().any(|it| it.process == node.process);
+        if serves && end > newest_mark && node.date().0 > newest_write && !cluster.is_healed.get() {
             cluster.narrate(format_args!("{name} is created again on {}", node.process.id));
             let opening = closure_of(&name).map(|key| Record::deletion(key, node.date()));
             let records = set_up(&node, &name, opening.into());
-            let mut tenants = cluster.tenants.borrow_mut();
-            let tenant = tenants.get_mut(&name).expect("it was set up");
-            (tenant.of_new_owner, tenant.disk_changes) = (records, disk_changes);
+            cluster.tenants.borrow_mut().get_mut(&name).expect("it was set up").of_new_owner = records;
             cluster.report.borrow_mut().new_owners += 1;
             return;
         }

@@ -1,6 +1,6 @@
 //! Deletes tenants. Their sessions and messages are only a number.
 
-use super::records::{intact_table, send};
+use super::records::{intact_table, replicate, send};
 use crate::control::calls::Answer;
 use crate::control::cluster::{Node, SHELVES};
 use crate::control::invariants::erased;
@@ -24,8 +24,8 @@ pub(in crate::control) struct Tenant {
     pub(in crate::control) newest_mark: u64,
     pub(in crate::control) newest_write: u64,
     pub(in crate::control) of_new_owner: Vec<Record>,
-    /// How often the disks had changed when a majority had the end of the deletion.
-    pub(in crate::control) disk_changes: u64,
+    /// All disks that had the end of the deletion are lost or removed.
+    pub(in crate::control) is_end_lost: bool,
 }
 
 /// The sessions and messages of the first owner.
@@ -61,6 +61,14 @@ pub(in crate::control) fn request(node: &Rc<Node>, name: &str) {
             resume(&writer, &name);
         }
     });
+}
+
+/// Returns the version of the deletion's end, if a majority has saved it.
+pub(in crate::control) async fn confirm_end(node: Rc<Node>, name: String) -> Answer<Option<u64>> {
+    let Some(end) = deletion::end_of(&node.records.table(Shelf::Directory), &name) else { return Ok(None) };
+    let (nodes, version) = (node.view.borrow().len() + 1, end.version());
+    let missed = replicate(&node, Shelf::Directory, &[end]).await?;
+    deletion::check_end(nodes, &missed).map(|()| Some(version))
 }
 
 pub(super) fn start(node: &Rc<Node>) {

@@ -5,7 +5,7 @@ use crate::control::calls::{Answer, Call};
 use crate::control::cluster::{Machine, Node, SHELVES};
 use crate::control::invariants::{acknowledged, caught_up, two_disks};
 use crate::control::ledger::Acknowledged;
-use bifro_api_types::Problem;
+use bifro_api_types::{Problem, Unanswered};
 use bifro_core::timing::api::CALL_TIMEOUT;
 use bifro_protocols::Process;
 use bifro_protocols::records::{
@@ -79,7 +79,8 @@ pub(in crate::control) async fn send(node: &Rc<Node>, shelf: Shelf, records: Vec
     Ok(())
 }
 
-async fn replicate(node: &Rc<Node>, shelf: Shelf, records: &[Record]) -> Answer<()> {
+/// Returns the nodes that get the records later.
+pub(super) async fn replicate(node: &Rc<Node>, shelf: Shelf, records: &[Record]) -> Answer<Vec<Unanswered>> {
     let merge_on = |to| node.call(to, MERGE_TIMEOUT, |callee| merge(callee, shelf, records.to_vec()));
     let mut copies = Copies::new(shelf, node.absent(), node.view.borrow().is_empty());
     let here = (shelf == Shelf::Directory).then(|| merge_on(node.process));
@@ -88,7 +89,7 @@ async fn replicate(node: &Rc<Node>, shelf: Shelf, records: &[Record]) -> Answer<
     }
     copies.check()?;
     let saved = here.unwrap_or_else(|| merge_on(node.process)).answer().await;
-    copies.conclude(node.process.id, saved).map(drop)
+    copies.conclude(node.process.id, saved)
 }
 
 async fn fetch(node: &Rc<Node>, source: Process, shelf: Shelf) -> Answer<()> {

@@ -6,7 +6,7 @@ mod converged;
 mod deleted;
 pub(super) mod erased;
 mod finished;
-mod new_owner;
+pub(super) mod new_owner;
 mod one_reader;
 pub(super) mod shares;
 pub(super) mod two_disks;
