@@ -159,34 +159,54 @@ impl Control {
 
     /// All calls, each with the part that runs it. Some parts only serve calls, and are made here.
     fn calls(&self, loaded: &Loaded) -> Vec<Served> {
-        let Self { peers, store, queues, history, .. } = self;
+        let Self { local, peers, store, queues, history, .. } = self;
         let maintenance = &Arc::new(Maintenance::new(peers));
         let rebalancer = Arc::new(Rebalancer::new(maintenance, loaded.config.node.drain_per_s));
-        let examiner = Arc::new(Examiner::new(history, &self.backlogs));
-        let groups = [
-            calls::calls(peers),
+        let examiner = Arc::new(Examiner { history: history.clone(), backlogs: self.backlogs.clone() });
+        calls::joined([
+            calls::detours::calls(peers),
+            calls::walk::calls(local),
             records::calls(store),
             keys::operations::calls(&self.api_keys),
             queues::calls(queues),
-            messages::calls(&self.local),
-            clients::calls(store),
-            clients::top::calls(&Arc::new(Rankings::new(&self.local))),
-            tenants::calls(store),
+            messages::delayed::walk::calls(local),
+            messages::publish::calls(local),
+            messages::retained::calls(local),
+            clients::connections::calls(local),
+            clients::locate::calls(local),
+            clients::refusals::calls(store),
+            clients::sessions::calls(local),
+            clients::subscriptions::calls(local),
+            clients::top::calls(&Arc::new(Rankings::new(local))),
+            tenants::figures::calls(store),
+            tenants::operations::calls(store),
+            deletion::calls(store),
             usage::calls(&self.meter),
             quotas::calls(&self.quotas),
             backlogs::calls(&self.backlogs),
-            rights::calls(store),
             rights::refresh::calls(&Arc::new(Reviews::new(store))),
-            history::calls(history),
+            rights::rule_edits::calls(store),
+            rights::user_writer::calls(store),
+            history::operations::calls(history),
+            history::recorder::calls(local),
             streams::calls(&self.streams),
             streams::sys::calls(&self.sys),
-            cluster::calls(maintenance),
+            cluster::commands::calls(local),
+            cluster::drain::calls(maintenance),
+            cluster::intents::calls(maintenance),
+            cluster::listeners::calls(local),
+            cluster::moving::calls(local),
             cluster::rebalance::calls(&rebalancer),
             cluster::status::calls(&examiner),
-            backup::calls(store),
+            cluster::stop::calls(maintenance),
+            cluster::upgrade::calls(peers),
+            backup::connections::calls(local),
+            backup::delayed::calls(store),
+            backup::export::calls(local),
+            backup::restore::calls(store),
+            backup::rounds::calls(local),
             backup::waivers::calls(&self.restorer.waivers),
-        ];
-        calls::joined(groups)
+        ])
     }
 
     /// Checks the files of `[admin]` and the queues, as a start would.

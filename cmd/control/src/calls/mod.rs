@@ -117,10 +117,6 @@ pub(crate) fn joined<const N: usize>(groups: [Vec<Served>; N]) -> Vec<Served> {
     Vec::from(groups).into_iter().flatten().collect()
 }
 
-pub(crate) fn calls(peers: &Arc<Peers>) -> Vec<Served> {
-    joined([detours::calls(peers), walk::calls(&peers.local)])
-}
-
 #[derive(Clone, Copy)]
 enum Way {
     Any,

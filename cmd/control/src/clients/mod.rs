@@ -8,22 +8,8 @@
 
 pub mod connections;
 pub(crate) mod locate;
-mod refusals;
+pub(crate) mod refusals;
 pub(crate) mod selector;
 pub mod sessions;
 pub mod subscriptions;
 pub mod top;
-
-use crate::calls::{Served, joined};
-use crate::records::RecordStore;
-use std::sync::Arc;
-
-pub(crate) fn calls(store: &Arc<RecordStore>) -> Vec<Served> {
-    joined([
-        connections::calls(&store.local),
-        locate::calls(&store.local),
-        refusals::calls(store),
-        sessions::calls(&store.local),
-        subscriptions::calls(&store.local),
-    ])
-}

@@ -1,10 +1,10 @@
 //! What operators can see of the cluster and do to it. A command returns a sentence for people.
 
-mod commands;
+pub(crate) mod commands;
 pub mod drain;
-mod intents;
+pub(crate) mod intents;
 pub mod listeners;
-mod moving;
+pub(crate) mod moving;
 pub mod nodes;
 pub mod ranges;
 pub mod rebalance;
@@ -18,7 +18,7 @@ pub(crate) mod v0_5;
 
 use self::intents::Intents;
 use crate::Answer;
-use crate::calls::{self, Peers, Served};
+use crate::calls::Peers;
 use crate::cells::ClusterCell;
 use crate::local::Local;
 use bifro_api_types::Problem;
@@ -29,7 +29,6 @@ use std::sync::Arc;
 pub(crate) struct Maintenance {
     local: Arc<Local>,
     peers: Arc<Peers>,
-
     intents: Intents,
 }
 
@@ -37,18 +36,6 @@ impl Maintenance {
     pub(crate) fn new(peers: &Arc<Peers>) -> Self {
         Self { local: peers.local.clone(), peers: peers.clone(), intents: Intents::default() }
     }
-}
-
-pub(crate) fn calls(maintenance: &Arc<Maintenance>) -> Vec<Served> {
-    calls::joined([
-        commands::calls(&maintenance.local),
-        drain::calls(maintenance),
-        intents::calls(maintenance),
-        listeners::calls(&maintenance.local),
-        moving::calls(&maintenance.local),
-        stop::calls(maintenance),
-        upgrade::calls(&maintenance.peers),
-    ])
 }
 
 fn joined(cell: &ClusterCell) -> Answer<&Handle> {

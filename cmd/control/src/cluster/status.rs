@@ -39,15 +39,8 @@ calls! { Examiner: Examine = "examine" }
 
 /// The sources of this node's part of the status.
 pub(crate) struct Examiner {
-    local: Arc<Local>,
-    history: Arc<History>,
-    backlogs: Arc<Backlogs>,
-}
-
-impl Examiner {
-    pub(crate) fn new(history: &Arc<History>, backlogs: &Arc<Backlogs>) -> Self {
-        Self { local: history.local.clone(), history: history.clone(), backlogs: backlogs.clone() }
-    }
+    pub(crate) history: Arc<History>,
+    pub(crate) backlogs: Arc<Backlogs>,
 }
 
 /// Keeps the fullest quotas, each once.
@@ -106,25 +99,25 @@ impl Call for Examine {
     type Answer = Examined;
 
     async fn run(self, examiner: &Arc<Examiner>) -> Answer<Examined> {
-        let (tenant, node, at) = (self.tenant.as_deref(), examiner.local.node().to_string(), clock::now());
-        let counted =
-            examiner.history.peers.call_here(Count { tenants: self.tenant.iter().cloned().collect() }).await?;
+        let Examiner { history, backlogs } = &**examiner;
+        let local = &history.local;
+        let (tenant, node, at) = (self.tenant.as_deref(), local.node().to_string(), clock::now());
+        let counted = history.peers.call_here(Count { tenants: self.tenant.iter().cloned().collect() }).await?;
         let (figures, totals) = counted.in_scope();
         let (connects, dropped) = totals.map(|totals| (totals.connects, totals.dropped)).unzip();
-        let mut reconnecting = examiner.local.reporter.reconnects.list(tenant, at);
+        let mut reconnecting = local.reporter.reconnects.list(tenant, at);
         keep_most_restless(&mut reconnecting);
-        let (quotas, refusals) = (quotas_in_use(&examiner.local, tenant), recorder::recent_refusals(&examiner.history));
-        let mut queues =
-            Vec::from_iter(examiner.backlogs.queues.statuses().iter().filter_map(PartitionStatus::trouble));
+        let (quotas, refusals) = (quotas_in_use(local, tenant), recorder::recent_refusals(history));
+        let mut queues = Vec::from_iter(backlogs.queues.statuses().iter().filter_map(PartitionStatus::trouble));
         queues.retain(|queue| tenant.is_none_or(|only| only == queue.tenant));
         keep_worst(&mut queues);
-        let mut sessions = examiner.backlogs.filling().to_vec();
+        let mut sessions = backlogs.filling().to_vec();
         sessions.retain(|session| tenant.is_none_or(|only| only == session.tenant));
-        let changes = lock(&examiner.history.changes);
+        let changes = lock(&history.changes);
         let changed_at = changes.seen(tenant).chain(changes.own(tenant)).map(|change| change.at).max();
         let figures = NodeFigures { node, at, figures, connects, dropped };
-        let is_reload_refused = examiner.local.metrics.reload_refused.read() > 0;
-        let is_distant = examiner.local.state.metrics.iter().any(|shard| shard.ranges_distant.read() > 0);
+        let is_reload_refused = local.metrics.reload_refused.read() > 0;
+        let is_distant = local.state.metrics.iter().any(|shard| shard.ranges_distant.read() > 0);
         Ok(Examined {
             figures,
             quotas,

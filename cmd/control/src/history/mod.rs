@@ -9,7 +9,7 @@ pub(crate) mod changes;
 pub mod operations;
 pub(crate) mod recorder;
 
-use crate::calls::{Peers, Served, joined};
+use crate::calls::Peers;
 use crate::local::Local;
 use crate::records::Follower;
 use bifro_access::lock;
@@ -39,8 +39,4 @@ impl Follower for History {
     fn forget(&self, tenant: &str) {
         lock(&self.changes).forget(tenant);
     }
-}
-
-pub(crate) fn calls(history: &Arc<History>) -> Vec<Served> {
-    joined([operations::calls(history), recorder::calls(&history.local)])
 }

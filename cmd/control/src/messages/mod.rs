@@ -11,11 +11,3 @@ pub mod delayed;
 pub mod publish;
 pub mod request;
 pub mod retained;
-
-use crate::calls::{Served, joined};
-use crate::local::Local;
-use std::sync::Arc;
-
-pub(crate) fn calls(local: &Arc<Local>) -> Vec<Served> {
-    joined([delayed::walk::calls(local), publish::calls(local), retained::calls(local)])
-}

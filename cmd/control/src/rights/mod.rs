@@ -15,13 +15,5 @@ pub(crate) mod rehash;
 pub mod rule_edits;
 pub mod rules;
 pub mod trial;
-mod user_writer;
+pub(crate) mod user_writer;
 pub mod users;
-
-use crate::calls::{Served, joined};
-use crate::records::RecordStore;
-use std::sync::Arc;
-
-pub(crate) fn calls(store: &Arc<RecordStore>) -> Vec<Served> {
-    joined([rule_edits::calls(store), user_writer::calls(store)])
-}

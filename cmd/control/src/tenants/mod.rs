@@ -17,11 +17,3 @@ pub(crate) mod quotas;
 pub(crate) mod screen;
 pub(crate) mod usage;
 pub mod usage_report;
-
-use crate::calls::{Served, joined};
-use crate::records::RecordStore;
-use std::sync::Arc;
-
-pub(crate) fn calls(store: &Arc<RecordStore>) -> Vec<Served> {
-    joined([deletion::calls(store), figures::calls(store), operations::calls(store)])
-}
