@@ -1,13 +1,11 @@
 //! The settings of tenants from all sources. Each overrides those before it: `[tenant_defaults]`, the tenant's plan,
 //! `[tenant.NAME]`, `admin.tenants_url`, the API.
 
-mod file;
-
-use self::file::ConfiguredTenants;
 use bifro_access::lock;
 use bifro_api_types::Problem;
 use bifro_broker::{TenantPolicy, TenantRegistry};
 use bifro_config::{self as config, Lines, Loaded, Source};
+use bifro_core::config::{NodeConfig, TenantConfig};
 use bifro_core::limits::FORWARDED_PAYLOAD_MAX;
 use bifro_core::settings::{QuotaLimits, TenantSettings};
 use bifro_events::logging::Overridden;
@@ -76,7 +74,7 @@ pub struct Policies {
 
 #[derive(Debug)]
 struct Layers {
-    file: ConfiguredTenants,
+    file: NodeConfig,
     lines: Lines,
     fetched: BTreeMap<String, Overrides>,
     set: BTreeMap<String, Overrides>,
@@ -113,7 +111,7 @@ impl Layers {
     }
 
     fn plan_of(&self, tenant: &str) -> &str {
-        self.own(tenant, "plan").and_then(Value::as_str).unwrap_or(&self.file.table(tenant).settings.plan)
+        self.own(tenant, "plan").and_then(Value::as_str).unwrap_or(&self.file.tenant(tenant).settings.plan)
     }
 
     /// The settings of a tenant's plan, except those in its own table.
@@ -133,13 +131,13 @@ impl Layers {
     }
 
     fn names(&self) -> impl Iterator<Item = &String> {
-        self.file.names().chain(self.fetched.keys()).chain(self.set.keys()).filter(|name| !self.is_deleted(name))
+        self.file.tenant.keys().chain(self.fetched.keys()).chain(self.set.keys()).filter(|name| !self.is_deleted(name))
     }
 }
 
 impl Policies {
     pub fn of(loaded: &Loaded) -> Self {
-        let (file, lines) = (ConfiguredTenants::of(&loaded.config), loaded.lines.clone());
+        let (file, lines) = (loaded.config.clone(), loaded.lines.clone());
         let (fetched, set, plans) = Default::default();
         let layers = RwLock::new(Layers { file, lines, fetched, set, plans });
         Self {
@@ -152,7 +150,7 @@ impl Policies {
 
     /// Takes a reloaded file. Nothing else changes settings until the guard is dropped.
     pub fn set_file(&self, loaded: &Loaded) -> MutexGuard<'_, ()> {
-        let (updating, file) = (lock(&self.updating), ConfiguredTenants::of(&loaded.config));
+        let (updating, file) = (lock(&self.updating), loaded.config.clone());
         let mut layers = self.write();
         (layers.file, layers.lines) = (file, loaded.lines.clone());
         updating
@@ -225,7 +223,7 @@ impl Policies {
     pub(crate) fn is_suspended(&self, tenant: &str) -> bool {
         let layers = self.read();
         let own = layers.own(tenant, SUSPENDED).and_then(Value::as_bool);
-        layers.is_deleting(tenant) || own.unwrap_or(layers.file.table(tenant).settings.suspended)
+        layers.is_deleting(tenant) || own.unwrap_or(layers.file.tenant(tenant).settings.suspended)
     }
 
     /// Takes the answer of `admin.tenants_url`. Returns the tenants of which the shards must be told.
@@ -242,17 +240,17 @@ impl Policies {
     /// Checks what `admin.tenants_url` gives for a tenant.
     pub(crate) fn check_fetched(&self, tenant: &str, overrides: &Overrides) -> Result<(), InvalidSetting> {
         let layers = self.read();
-        let (below, set) = (layers.file.policy(tenant).0, layers.set.get(tenant));
-        check(&below, overrides.clone())?;
+        let (below, set) = (&layers.file.tenant(tenant).settings, layers.set.get(tenant));
+        check(below, overrides.clone())?;
         // The plan or the API may give a key the partner that it needs.
         let plan = set.into_iter().chain([overrides]).find_map(|layer| layer.get("plan")?.as_str());
         let planned = layers.plans.get(plan.unwrap_or(&below.plan));
         let mut all = planned.cloned().unwrap_or_default();
         all.extend(overrides.clone());
         all.extend(set.cloned().unwrap_or_default());
-        let known = values(&below, &QuotaLimits::default());
+        let known = values(below, &QuotaLimits::default());
         all.retain(|key, _| known.contains_key(key));
-        let conflict = check_effects(&below, &all).err();
+        let conflict = check_effects(below, &all).err();
         conflict.filter(|(key, _)| overrides.contains_key(key)).map_or(Ok(()), Err)
     }
 
@@ -261,7 +259,7 @@ impl Policies {
         let layers = self.read();
         let mut all = layers.fetched.get(tenant).cloned().unwrap_or_default();
         all.extend(overrides);
-        check(&layers.file.policy(tenant).0, all)
+        check(&layers.file.tenant(tenant).settings, all)
     }
 
     /// Refuses a new limit for payloads that a cluster cannot carry.
@@ -291,7 +289,7 @@ impl Policies {
             return Err((key.to_owned(), "this is set for each tenant, not in a plan".to_owned()));
         }
         let layers = self.read();
-        let defaults = &layers.file.table("").settings;
+        let defaults = &layers.file.tenant("").settings;
         check(defaults, overrides.clone())?;
         check_effects(defaults, &overrides)
     }
@@ -304,7 +302,7 @@ impl Policies {
     /// Whether a tenant has settings of its own.
     pub(crate) fn knows(&self, tenant: &str) -> bool {
         let Layers { file, fetched, set, .. } = &*self.read();
-        file.has_table(tenant) || fetched.contains_key(tenant) || set.contains_key(tenant)
+        file.tenant.contains_key(tenant) || fetched.contains_key(tenant) || set.contains_key(tenant)
     }
 
     /// Every key of a tenant, its value in force, and the source of that.
@@ -383,7 +381,7 @@ impl Overridden for Policies {
 impl TenantPolicy for Policies {
     fn policy(&self, tenant: &str) -> (TenantSettings, QuotaLimits) {
         let layers = self.read();
-        let (settings, quota) = layers.file.policy(tenant);
+        let TenantConfig { settings, quota, .. } = layers.file.tenant(tenant).clone();
         let own = layers.fetched.get(tenant).into_iter().chain(layers.set.get(tenant)).flatten();
         let mut overrides = layers.planned(tenant).chain(own).peekable();
         if overrides.peek().is_none() {
