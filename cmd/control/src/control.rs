@@ -18,7 +18,6 @@ use crate::local::tasks::spawn;
 use crate::local::{Local, PATIENCE, Process};
 use crate::messages;
 use crate::policies::Policies;
-use crate::queues::status::Status;
 use crate::queues::{self, Queues};
 use crate::records::{self, RecordStore, freshness};
 use crate::rights;
@@ -59,7 +58,6 @@ pub struct Control {
     pub store: Arc<RecordStore>,
     pub api_keys: Arc<ApiKeys>,
     pub queues: Arc<Queues>,
-
     meter: Arc<Meter>,
     quotas: Arc<Quotas>,
     backlogs: Arc<Backlogs>,
@@ -73,7 +71,6 @@ pub struct Control {
     /// None without `admin.tenants_url`.
     fetched: Option<Arc<Fetched>>,
     files: Arc<Files>,
-
     restorer: Arc<Restorer>,
 }
 
@@ -102,7 +99,6 @@ parts! {
     users: Users,
     history: History,
     streams: Streams,
-
     restorer: Restorer,
 }
 
@@ -140,7 +136,6 @@ impl Control {
             users: Arc::new(Users::new(&store)),
             streams: Arc::new(Streams::new(&api_keys)),
             sys: Arc::new(Sys::new(&store, &config.admin)),
-
             restorer: Arc::new(Restorer { queues: queues.clone(), waivers: Arc::new(Waivers::new(&peers)) }),
             local,
             peers,
@@ -297,10 +292,6 @@ impl Control {
 
 /// What the rest of the node needs of the parts.
 impl Control {
-    pub fn state(&self) -> &AdminState {
-        &self.local.state
-    }
-
     pub fn event_sink(&self, shard: ShardId) -> EventSink {
         self.local.reporter.clone().sink(shard)
     }
@@ -309,10 +300,6 @@ impl Control {
     pub fn sys_subscribers(&self) -> Box<dyn Fn(&str) + Send> {
         let sys = self.sys.clone();
         Box::new(move |tenant| sys.note_subscriber(tenant))
-    }
-
-    pub fn webhook_runtime(&self) -> Handle {
-        self.local.webhook_runtime().clone()
     }
 
     pub fn accounts(&self) -> &Arc<Accounts> {
@@ -336,16 +323,6 @@ impl Control {
         self.queues.check_layouts(&queues::file_of(loaded))
     }
 
-    /// Puts the queues and connectors of a reloaded file in force.
-    pub fn reload_queues(&self, loaded: &Loaded) {
-        self.queues.set_file(loaded);
-    }
-
-    /// The partitions that this node leads.
-    pub fn partitions(&self) -> Arc<[Status]> {
-        self.queues.statuses()
-    }
-
     /// The fullest sessions that this node leads, if they have reached half of a limit.
     pub fn filling_sessions(&self) -> Arc<[FillingSession]> {
         self.backlogs.filling()
@@ -356,13 +333,9 @@ impl Control {
         lock(&self.history.recording).sessions_of(&self.local.state.unled())
     }
 
-    pub fn metrics(&self) -> &Arc<ApiMetrics> {
-        &self.local.metrics
-    }
-
     /// The metrics, with those that are measured only on demand.
     pub fn current_metrics(&self) -> Arc<ApiMetrics> {
-        let (metrics, (damaged, repaired)) = (self.metrics(), self.files.counts());
+        let (metrics, (damaged, repaired)) = (&self.local.metrics, self.files.counts());
         self.local.measure_logins();
         metrics.files_damaged.set(damaged);
         metrics.files_repaired.set(repaired);

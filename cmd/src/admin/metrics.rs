@@ -61,11 +61,12 @@ pub(super) fn encode(context: &Context, names: Names, per_shard: bool) -> Result
         let help = "Persistent sessions in ranges without a leader, estimated from the last counts of leaders";
         node.register("sessions_unled", help, ConstGauge::new(i64::try_from(sessions).unwrap_or(i64::MAX)));
     }
-    if let Some((metrics, view)) = state.cluster.metrics().zip(state.cluster.view()) {
+    if let Some((metrics, view)) = state.cluster.handle().map(|handle| &handle.metrics).zip(state.cluster.view()) {
         node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone(), view)));
     }
     node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(control.current_metrics())));
-    node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(control.partitions(), names)));
+    node.sub_registry_with_prefix("queue")
+        .register_collector(Box::new(QueueCollector(control.queues.statuses(), names)));
     let sessions = SessionCollector(control.filling_sessions(), names);
     node.sub_registry_with_prefix("session").register_collector(Box::new(sessions));
     node.register_collector(Box::new(NodeCollector { state: state.clone(), tenant_metrics_max, per_shard }));

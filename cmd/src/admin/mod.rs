@@ -94,7 +94,7 @@ pub(crate) fn load_certificates(config: &AdminConfig) -> Result<Option<ListenerT
 /// The address cannot be bound (the error names it), a file of `config` cannot be read, or the thread cannot start.
 pub(crate) fn start(config: &AdminConfig, state: AdminState, control: Arc<Control>) -> io::Result<AdminHandle> {
     let tls = load_certificates(config).map_err(io::Error::other)?.map(|tls| Arc::new(TlsCell::new(tls)));
-    let metrics = control.metrics().clone();
+    let metrics = control.local.metrics.clone();
     let context = Arc::new(Context {
         state,
         control,

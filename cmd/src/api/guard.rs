@@ -35,7 +35,7 @@ const KEYS_DAMAGED: &str = "this node's copy of the keys is damaged, and is bein
 
 /// Authenticates a request, waits for its turn, and audits it if it writes.
 pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
-    let metrics = api.control.metrics();
+    let metrics = &api.control.local.metrics;
     metrics.requests.add(1);
     let connection = request.extensions().get::<Arc<Connection>>().cloned().expect("the server adds it");
     if may_change_queue(&request) {
@@ -72,10 +72,10 @@ fn authenticate(api: &Api, connection: &Connection, request: &Request) -> Result
     }
     control.api_keys.authenticate(key_of(request.headers(), &control.api_keys), is_local).map_err(|refusal| {
         // The key may be one that this node has not fetched yet.
-        if control.state().readiness.is_starting() {
+        if control.local.state.readiness.is_starting() {
             return Problem::unavailable(STARTING);
         }
-        control.metrics().requests_unauthorized.add(1);
+        control.local.metrics.requests_unauthorized.add(1);
         refusal
     })
 }
@@ -139,7 +139,7 @@ fn begins_export(uri: &Uri) -> bool {
 }
 
 fn check_ready(api: &Api, request: &Request) -> Result<(), Problem> {
-    if api.control.state().readiness.is_starting() && !is_about_cluster(request) {
+    if api.control.local.state.readiness.is_starting() && !is_about_cluster(request) {
         return Err(Problem::unavailable(STARTING));
     }
     let makes_key = request.method() == Method::POST && resource(request) == Some("keys");

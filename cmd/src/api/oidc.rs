@@ -39,7 +39,7 @@ pub(crate) fn router<S>(api: Arc<Api>) -> Router<S> {
 }
 
 fn respond(api: &Api, outcome: Result<Value, Problem>) -> Response {
-    api.control.metrics().sign_ins_failed.add(outcome.is_err().into());
+    api.control.local.metrics.sign_ins_failed.add(outcome.is_err().into());
     outcome.map_or_else(problem::response, |body| ([(header::CACHE_CONTROL, "no-store")], Json(body)).into_response())
 }
 
@@ -50,7 +50,7 @@ fn take_turn(api: &Api) -> Result<(&Oidc, SemaphorePermit<'_>), Problem> {
         .oidc
         .as_ref()
         .ok_or_else(|| Problem::not_found("this node has no [admin.oidc]: use an API key"))?;
-    if api.control.state().readiness.is_starting() {
+    if api.control.local.state.readiness.is_starting() {
         return Err(Problem::unavailable("the node is starting: try again"));
     }
     if !api.control.api_keys.has_keys() {

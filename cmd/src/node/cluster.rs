@@ -7,13 +7,11 @@ use super::restart;
 use super::storage::{Storage, was_member};
 use super::watcher::Watcher;
 use bifro_access::auth::LoadError;
-use bifro_broker::Command;
 use bifro_cluster::identity::Identity;
 use bifro_cluster::{CallHandler, Certificates, Entrance, Founding, Place, Secret, Settings, ShardPorts, Underlay};
 use bifro_config::{Loaded, PLACE_BYTES_MAX};
 use bifro_control::Control;
-use bifro_control::cells::warn;
-use bifro_control::cells::{ClusterCell, ShardBeat, now_s};
+use bifro_control::cells::{AdminState, now_s, warn};
 use bifro_core::config::{ClusterConfig, NodeConfig, StoreConfig};
 use bifro_core::ids::{ClusterId, NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -29,12 +27,11 @@ use bifro_transport::clock::Clock;
 use bifro_transport::cores::Throttling;
 use bifro_transport::files::read_bytes;
 use bifro_transport::links::{Hello, LinkLimits, LinkVersion, Links, LinksConfig};
-use bifro_transport::mesh::InletSender;
 use ring::digest::{SHA256, digest};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 /// How long a joining node waits for a peer before it accepts clients, whose messages could not be forwarded until
@@ -97,19 +94,11 @@ pub(super) fn certificates(config: &ClusterConfig) -> Result<Option<Certificates
     Ok(certificates)
 }
 
-/// The parts of the process that cluster membership uses.
-pub(super) struct Process<'a> {
-    pub(super) storage: &'a Storage,
-    /// Indexed by shard, like the next two fields.
-    pub(super) metrics: &'a [Arc<ShardMetrics>],
-    pub(super) beats: &'a [Arc<ShardBeat>],
-    pub(super) shards: &'a [InletSender<Command>],
-}
-
 /// This node's part in the cluster, before it joins.
 pub(super) struct Member {
     config: ClusterConfig,
-    hello: Hello,
+    /// Has this node's id, and the random number that identifies this process to other nodes.
+    pub(super) hello: Hello,
     identity: Identity,
     entrance: Entrance,
     pub(super) certificates: Option<Certificates>,
@@ -136,8 +125,8 @@ impl Member {
             None => (NodeId(random()?), Identity::volatile()),
         };
         let (secret, certificates) = (secret(config)?, certificates(config)?);
-        let starts = identity.starts();
-        let hello = Hello { cluster: None, node, starts, nonce: random()?, shard: ShardId(0), shards };
+        let (starts, nonce) = (identity.starts(), random()?);
+        let hello = Hello { cluster: None, node, starts, nonce, shard: ShardId(0), shards };
         let links = |address, shard| {
             Links::bind(LinksConfig {
                 bind: address,
@@ -153,28 +142,10 @@ impl Member {
         let shard_ports = ShardPorts::new(&mut links)?;
         let founding = dir.map(|dir| founding(dir, loaded.config.store.ranges, &identity, config)).transpose()?;
         let (advertise, seeds) = (Some(advertised(config, socket.local_addr()?)?), config.seeds.clone());
-        let place = Place {
-            id: node,
-            nonce: hello.nonce,
-            socket,
-            advertise,
-            seeds,
-            secret,
-            certificates: certificates.clone(),
-        };
+        let place = Place { id: node, nonce, socket, advertise, seeds, secret, certificates: certificates.clone() };
         let is_new = founding.as_ref().is_some_and(|founding| founding.ledger.decided.is_none());
         let (entrance, config, founders) = (Entrance::open(place, founding)?, config.clone(), Vec::new());
         Ok(Some(Self { config, hello, identity, entrance, certificates, links, shard_ports, is_new, founders }))
-    }
-
-    /// This node's id.
-    pub(super) const fn node(&self) -> NodeId {
-        self.hello.node
-    }
-
-    /// The random number that identifies this process to other nodes.
-    pub(super) const fn nonce(&self) -> u64 {
-        self.hello.nonce
     }
 
     /// Waits without a timeout until the cluster is known, and checks that no other process has this node's identity.
@@ -205,35 +176,28 @@ impl Member {
     }
 
     /// Joins, and waits until all shards know another member. It times out, because there may be none.
-    pub(super) fn join(
-        self,
-        loaded: &Loaded,
-        process: &Process<'_>,
-        cell: &ClusterCell,
-        calls: CallHandler,
-    ) -> Underlay {
+    pub(super) fn join(self, loaded: &Loaded, storage: &Storage, state: &AdminState, calls: CallHandler) -> Underlay {
         let config = &self.config;
 
         let address = self.entrance.address().to_string();
         let is_first = self.identity.known().peers.is_empty() && config.seeds.iter().all(|seed| *seed == address);
         let (joined, has_joined) = mpsc::channel();
 
-        let mut watcher = Watcher::new(process.shards.to_vec(), config);
+        let mut watcher = Watcher::new(state.shards.mailboxes().to_vec(), config);
         let underlay = self.entrance.join(Settings {
             cluster: self.hello.cluster,
             identity: self.identity,
             swim: timings(config),
             shards: self.hello.shards,
             shard_ports: self.shard_ports,
-            roles: process.storage.roles(),
+            roles: storage.roles,
             place: place(config, &loaded.config.store).to_string(),
-            level: process.storage.cells().format().level(),
+            level: storage.cells.format().level(),
             founders: self.founders,
-
             calls,
             end: Box::new(end_process),
             is_first,
-            vitals: Box::new(vitals(process, Duration::from_secs(loaded.config.admin.stall_s.into()))),
+            vitals: Box::new(vitals(storage, state, Duration::from_secs(loaded.config.admin.stall_s.into()))),
             watcher: Box::new(move |view| {
                 if watcher.update(view) {
                     // The receiver is gone after startup.
@@ -242,7 +206,7 @@ impl Member {
             }),
             fatal: exit_process(),
         });
-        cell.show(underlay.handle().clone());
+        state.cluster.show(underlay.handle().clone());
         let is_alone = || underlay.handle().view.get().running().count() == 1;
         if !is_first && has_joined.recv_timeout(JOIN_TIMEOUT).is_err() && is_alone() {
             let seeds = &config.seeds;
@@ -326,8 +290,8 @@ fn bind(
 }
 
 /// A function that reads what the health monitor needs to know of this node.
-fn vitals(process: &Process<'_>, stall: Duration) -> impl Fn() -> Vitals + Send + use<> {
-    let (beats, metrics, storage) = (process.beats.to_vec(), process.metrics.to_vec(), process.storage.cells());
+fn vitals(storage: &Storage, state: &AdminState, stall: Duration) -> impl Fn() -> Vitals + Send + use<> {
+    let (beats, metrics, storage) = (state.beats.clone(), state.metrics.clone(), storage.cells.clone());
     let throttling = Throttling::find(Path::new("/"));
     move || {
         let any = |read: fn(&ShardMetrics) -> u64| metrics.iter().any(|shard| read(shard) > 0);

@@ -11,7 +11,7 @@ use bifro_machine::network::bind_remedy;
 use bifro_transport::limiter::{ConnLimiter, ConnLimits, Descriptors};
 use bifro_transport::ring::{listener_tcp, listener_unix, probe_idle_connections};
 use bifro_transport::stage::proxy::ProxyConfig;
-use bifro_transport::stage::tls::{TlsCell, TlsConfigError};
+use bifro_transport::stage::tls::{ListenerTls, TlsCell, TlsConfigError};
 use bifro_transport::stage::websocket::WsConfig;
 use bifro_transport::stage::{IpNet, ListenerStages};
 use std::io;
@@ -74,6 +74,12 @@ fn networks(cidrs: &[bifro_core::config::Cidr]) -> Vec<IpNet> {
     cidrs.iter().filter_map(|cidr| cidr.to_string().parse().ok()).collect()
 }
 
+/// `None` for a listener without TLS.
+pub(super) fn load_certificates(listener: &ListenerConfig) -> Result<Option<ListenerTls>, ListenerError> {
+    let tls = listener.tls.as_ref().filter(|_| listener.protocol.is_tls()).map(load_tls).transpose();
+    tls.map_err(|source| ListenerError::Tls { name: name(listener), source })
+}
+
 /// Builds the settings of a listener; all shards share them.
 ///
 /// # Errors
@@ -82,15 +88,11 @@ pub(super) fn settings(
     listener: &ListenerConfig,
     descriptors: &Arc<Descriptors>,
 ) -> Result<ListenerSettings, ListenerError> {
-    let tls = listener.tls.as_ref().filter(|_| listener.protocol.is_tls()).map(load_tls).transpose();
-    let tls = tls.map_err(|source| ListenerError::Tls { name: name(listener), source })?;
+    let tls = load_certificates(listener)?;
+    let proxy =
+        ProxyConfig { trusted: networks(&listener.proxy_trusted), verifies_clients: listener.proxy_certificate };
     let stages = ListenerStages {
-        proxy: listener.proxy_protocol.then(|| {
-            Arc::new(ProxyConfig {
-                trusted: networks(&listener.proxy_trusted),
-                verifies_clients: listener.proxy_certificate,
-            })
-        }),
+        proxy: listener.proxy_protocol.then(|| Arc::new(proxy)),
         tls: tls.map(|config| Arc::new(TlsCell::on_port(config, listener.bind.map_or(0, |bind| bind.port())))),
         ws: listener.protocol.is_websocket().then(|| {
             Arc::new(WsConfig {
@@ -143,15 +145,11 @@ pub(super) fn once_free<T>(attempt: impl Fn() -> io::Result<T>) -> io::Result<T>
     }
 }
 
-pub(super) fn open_all(listeners: &[ListenerConfig], shards: u16) -> Result<Vec<Sockets>, ListenerError> {
-    listeners.iter().map(|listener| open(listener, shards)).collect()
-}
-
 /// Opens a listener on every shard: SO_REUSEPORT spreads TCP connections; a Unix socket is shared by duplicates.
 ///
 /// # Errors
 /// When the system refuses.
-fn open(listener: &ListenerConfig, shards: u16) -> Result<Sockets, ListenerError> {
+pub(super) fn open(listener: &ListenerConfig, shards: u16) -> Result<Sockets, ListenerError> {
     let bind = |source| ListenerError::Bind { name: name(listener), source };
     // The system caps it anyway (net.core.somaxconn).
     let backlog = i32::try_from(listener.backlog).unwrap_or(i32::MAX);

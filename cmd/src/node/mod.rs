@@ -24,22 +24,20 @@ pub use error::StartError;
 pub use salvage::salvage;
 
 use crate::admin::{self, AdminHandle};
-use crate::signals::{self, Request};
+use crate::signals::{self, Request, SignalThread};
 use bifro_access::acl::AclAuthorizer;
 use bifro_access::auth::{AuthConfig, AuthPlane};
+use bifro_access::lock;
 use bifro_access::revocations::Rights;
 use bifro_broker::{BrokerParts, BrokerSettings, Command, Shard, ShardMessage, ShardParts, TenantRegistry};
 use bifro_cluster::Underlay;
 use bifro_config::{Loaded, memory};
-use bifro_control::cells::{
-    AdminState, CertificateCell, ClusterCell, Phase, Readiness, Registered, ShardBeat, ShardsCell,
-};
+use bifro_control::cells::{AdminState, CertificateCell, ClusterCell, Phase, Registered, ShardBeat, ShardsCell};
+use bifro_control::local::Local;
 use bifro_control::policies::Policies;
 use bifro_control::{Control, Process};
 use bifro_core::ids::{NodeId, ShardId};
-use bifro_core::metrics::ShardMetrics;
-use bifro_events::logging;
-use bifro_events::logging::Logging;
+use bifro_events::logging::{self, Logging};
 use bifro_machine::{Findings, shard_count};
 use bifro_store::fatal::Wake;
 use bifro_store::host::random;
@@ -52,8 +50,9 @@ use bifro_transport::ring::{Backend, Ring, RingConfig};
 use listeners::Sockets;
 use notify::Notifier;
 use reload::Reloader;
+use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use storage::Storage;
 
@@ -102,11 +101,8 @@ fn warn_of_config(loaded: &Loaded) {
 
 /// What one shard is given before it starts.
 struct ShardSeed {
-    metrics: Arc<ShardMetrics>,
-    beat: Arc<ShardBeat>,
     mesh: MeshEnd<ShardMessage>,
     inlet: Inlet<Command>,
-    sender: InletSender<Command>,
     listeners: Vec<(u16, OwnedFd)>,
     links: Option<(Links, Hello)>,
 }
@@ -136,62 +132,57 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let policies = Arc::new(Policies::of(&loaded));
     let tenants = Arc::new(TenantRegistry::new(policies.clone()));
     let state = admin_state(&loaded, shards, backend, &tenants, logging, clock);
-    let AdminState { metrics, beats, readiness, .. } = &state;
     let control = Control::new(&loaded, state.clone(), tenants.clone(), policies.clone(), clock)?;
     let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?.with(control.accounts().clone()));
-    logging.events().explain_with(listeners::reasons(&loaded, acl.clone()).with(policies.clone()));
+    logging.events().explain_with(listeners::reasons(&loaded, acl.clone()).with(policies));
     // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
     let admin = admin::start(&loaded.config.admin, state.clone(), control.clone())?;
-    let notifier = Notifier::start(metrics, beats)?;
-    let (storage, mut member) = found(&loaded, &control, shards, clock, &notifier, readiness)?;
-    control.attach_storage(storage.cells());
-    let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
-    let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
+    let notifier = Notifier::start(&state.metrics, &state.beats)?;
+    let (storage, mut member) = found(&loaded, &control, shards, clock, &notifier)?;
+    control.attach_storage(storage.cells.clone());
+    let nonce = member.as_ref().map_or_else(random, |member| Ok(member.hello.nonce))?;
+    let node = member.as_ref().map_or(NodeId(0), |member| member.hello.node);
     control.identify(node, nonce);
-    let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
+    let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed, nonce)?);
     let cluster_tls = member.as_ref().and_then(|member| member.certificates.clone());
-    certificates::watch(cluster_tls.clone(), &settings, &state.certificates, &admin);
-    let auth = auth_plane(&loaded, shards, &control)?.attached(control.accounts().clone(), tenants.clone());
+    certificates::watch(cluster_tls.clone(), &settings, &state, &admin);
+    let auth = auth_plane(&loaded, shards, &control)?.attached(control.accounts().clone(), tenants);
     control.revocations().set_file_lines(&auth);
     control.revocations().set_authorities(&settings);
-    let sockets = listeners::open_all(&loaded.config.listener, shards)?;
+    let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
+    let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
     let listeners = listeners::addresses(&loaded.config.listener, &sockets);
     let links = member.as_mut().map_or_default(cluster::Member::take_links);
-    let (seeds, senders) = seeds(&loaded, metrics, beats, sockets, links);
-    state.shards.show(senders.clone());
-    let common = Common { settings, auth, acl, tenants, storage: storage.clone(), control: control.clone(), clock };
-    let executors = spawn_shards(&loaded, shards, backend, seeds, common.clone())?;
-    stalls::start(stalls::watched(beats, &executors, &senders), loaded.config.admin.stall_s, logging.clone())?;
-    let Common { settings, auth, tenants, .. } = common;
+    let (seeds, mailboxes) = seeds(&loaded, shards, sockets, links);
+    state.shards.show(mailboxes);
+    let rights = Arc::new(Rights { acl, revocations: control.revocations().clone(), settings: settings.clone() });
+    let common = Common { auth: auth.clone(), rights, storage: storage.clone(), control: control.clone(), clock };
+    let executors = spawn_shards(&loaded, shards, backend, seeds, common)?;
+    stalls::start(state.clone(), executors.shards().to_vec(), loaded.config.admin.stall_s, logging.clone())?;
     let descriptors = settings.listeners.first().map(|listener| listener.limiter.descriptors().clone());
     let reloader = Reloader {
         loaded: loaded.clone(),
         refused: None,
         settings,
         auth: auth.clone(),
-        tenants,
-        policies,
         control: control.clone(),
-        senders: senders.clone(),
-        admin: state.clone(),
         admin_tls: admin.tls.clone(),
         cluster_tls,
         renewals,
         secrets: cluster::fingerprints(&loaded.config),
     };
-    let _signals = handle_signals(reloader, logging.clone(), readiness.clone(), senders.clone(), &notifier)?;
+    let _signals = handle_signals(reloader, logging.clone(), &notifier)?;
     drop(early);
     if let Err(error) = storage.wait() {
         executors.join();
         return Err(error);
     }
-    let process = cluster::Process { storage: &storage, metrics, beats, shards: &senders };
     let calls = control.call_handler(admin.runtime.clone());
-    let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
-    let process = Process { node, nonce, listeners: listeners.clone(), auth, descriptors };
-    let opened = open(&loaded, &admin, &control, process, &storage, &senders);
+    let underlay = member.map(|member| member.join(&loaded, &storage, &state, calls));
+    let process = Process { node, nonce, listeners, auth, descriptors };
+    let opened = open(&loaded, &admin, &control, process, &storage);
     if opened.is_ok() {
-        announce(&loaded, &listeners, &admin, underlay.as_ref(), shards, connections_fit, backend);
+        announce(&loaded, &control.local, &admin, underlay.as_ref(), connections_fit);
         notifier.ready();
     }
     executors.join();
@@ -207,17 +198,14 @@ fn open(
     control: &Arc<Control>,
     process: Process,
     storage: &Storage,
-    senders: &[InletSender<Command>],
 ) -> Result<(), StartError> {
-    let AdminState { metrics, readiness, .. } = control.state();
+    let AdminState { metrics, readiness, .. } = &control.local.state;
     admin.run(control.clone().fetch_lost_settings());
     storage.wait_for_leaders(metrics);
     if let Some(Err(problem)) = admin.run(control.clone().start(process)) {
         readiness.enter(Phase::Draining);
         let within = Duration::from_secs(loaded.config.node.shutdown_deadline_s.into());
-        for sender in senders {
-            reload::send(sender, || Command::Drain { within });
-        }
+        reload::send_to_all(control, &|| Command::Drain { within });
         return Err(StartError::Queue(problem));
     }
     storage.gate.admit_clients();
@@ -278,7 +266,6 @@ fn found(
     shards: u16,
     clock: Clock,
     notifier: &Notifier,
-    readiness: &Readiness,
 ) -> Result<(Arc<Storage>, Option<cluster::Member>), StartError> {
     let dir = storage::directory(loaded)?.map(|dir| storage::ready_to_join(loaded, dir)).transpose()?;
     let mut member = cluster::Member::prepare(loaded, dir.as_ref(), shards, clock)?;
@@ -290,9 +277,9 @@ fn found(
         None => dir.as_ref().map(|dir| dir.alone(loaded.config.store.ranges)).transpose()?,
     };
     known.iter().for_each(|known| cluster::compare_ranges(loaded, known));
-    readiness.enter(Phase::Starting);
+    control.local.state.readiness.enter(Phase::Starting);
     notifier.starting("recovering stored data");
-    let id = member.as_ref().map(cluster::Member::node);
+    let id = member.as_ref().map(|member| member.hello.node);
     Ok((Arc::new(Storage::open(loaded, dir, known, id, shards)?), member))
 }
 
@@ -311,7 +298,7 @@ fn exit_during_startup(logging: Arc<Logging>) -> impl FnMut(Request) + Send {
 fn auth_plane(loaded: &Loaded, shards: u16, control: &Control) -> Result<AuthPlane, StartError> {
     let (cores, budget_bytes) = (shards.min(cores::recommended_shards()), memory::budget_bytes(&loaded.config.node));
     let auth = AuthConfig { hash_threads: loaded.auth.hash_threads_for(cores, budget_bytes), ..loaded.auth.clone() };
-    Ok(AuthPlane::new(&auth, &loaded.auth_chains(), &loaded.config.listener, control.webhook_runtime())?)
+    Ok(AuthPlane::new(&auth, &loaded.auth_chains(), &loaded.config.listener, control.local.webhook_runtime().clone())?)
 }
 
 fn broker_settings(
@@ -343,44 +330,41 @@ fn broker_settings(
 
 fn seeds(
     loaded: &Loaded,
-    metrics: &[Arc<ShardMetrics>],
-    beats: &[Arc<ShardBeat>],
+    shards: u16,
     sockets: Vec<Sockets>,
     links: Vec<(Links, Hello)>,
 ) -> (Vec<ShardSeed>, Vec<InletSender<Command>>) {
-    let shards = u16::try_from(metrics.len()).expect("shards are counted in 16 bits");
-    let ends = mesh(shards, channel_capacity(shards, loaded.config.limits.mesh_capacity as usize));
-    let mut by_shard: Vec<Vec<(u16, OwnedFd)>> = metrics.iter().map(|_| Vec::new()).collect();
+    let (mut seeds, mut mailboxes, mut links) = (Vec::new(), Vec::new(), links.into_iter());
+    for mesh in mesh(shards, channel_capacity(shards, loaded.config.limits.mesh_capacity as usize)) {
+        let (mailbox, inlet) = inlet(INLET_CAPACITY);
+        mailboxes.push(mailbox);
+        seeds.push(ShardSeed { mesh, inlet, listeners: Vec::new(), links: links.next() });
+    }
     for (listener, sockets) in (0..).zip(sockets) {
-        for (shard, fd) in by_shard.iter_mut().zip(sockets.fds) {
-            shard.push((listener, fd));
+        for (seed, fd) in seeds.iter_mut().zip(sockets.fds) {
+            seed.listeners.push((listener, fd));
         }
     }
-    let mut seeds = Vec::new();
-    let mut senders = Vec::new();
-    let mut links = links.into_iter();
-    for ((mesh, listeners), (metrics, beat)) in ends.into_iter().zip(by_shard).zip(metrics.iter().zip(beats)) {
-        let (sender, inlet) = inlet(INLET_CAPACITY);
-        senders.push(sender.clone());
-        let links = links.next();
-        seeds.push(ShardSeed { metrics: metrics.clone(), beat: beat.clone(), mesh, inlet, sender, listeners, links });
-    }
-    (seeds, senders)
+    (seeds, mailboxes)
 }
 
 /// What all shards are given.
 #[derive(Clone)]
 struct Common {
-    settings: Arc<BrokerSettings>,
     auth: AuthPlane,
-    acl: Arc<AclAuthorizer>,
-    tenants: Arc<TenantRegistry>,
+    rights: Arc<Rights>,
     storage: Arc<Storage>,
     control: Arc<Control>,
     clock: Clock,
 }
 
-fn io_settings(loaded: &Loaded, shards: u16, backend: Backend) -> (ExecutorsConfig, RingConfig) {
+fn spawn_shards(
+    loaded: &Loaded,
+    shards: u16,
+    backend: Backend,
+    seeds: Vec<ShardSeed>,
+    common: Common,
+) -> Result<Executors, StartError> {
     let config = &loaded.config;
     let pin = if config.node.pin { cores::pinning(shards) } else { None };
     let ring = RingConfig {
@@ -391,93 +375,57 @@ fn io_settings(loaded: &Loaded, shards: u16, backend: Backend) -> (ExecutorsConf
         spin: Duration::from_micros(config.node.spin_us.into()),
         ..bifro_machine::backend::ring_sizes(shards)
     };
-    (ExecutorsConfig { backend, shards, pin, name: "shard".to_owned() }, ring)
-}
-
-fn spawn_shards(
-    loaded: &Loaded,
-    shards: u16,
-    backend: Backend,
-    seeds: Vec<ShardSeed>,
-    common: Common,
-) -> Result<Executors, StartError> {
-    let (executors, ring) = io_settings(loaded, shards, backend);
     // A shard's parts cannot be shared, so each shard takes its own out of the list.
     let seeds: Mutex<Vec<Option<ShardSeed>>> = Mutex::new(seeds.into_iter().map(Some).collect());
-    let Common { settings, auth, acl, tenants, storage, control, clock } = common;
-    let rights = Arc::new(Rights { acl, revocations: control.revocations().clone(), settings: settings.clone() });
     let start = move |shard: ShardId| {
-        let seed = seeds.lock().unwrap_or_else(PoisonError::into_inner)[shard.index()].take();
-        let seed = seed.expect("each shard is started once");
-        let sender = seed.sender.clone();
-        let reply: bifro_access::auth::Reply = Arc::new(move |req, outcome| {
-            // A full mailbox drops the answer; the client's CONNECT deadline then ends the attempt.
-            let _ = sender.send(Command::Auth { req, outcome });
-        });
-        let (events, wants_sys, beat) = (control.event_sink(shard), control.sys_subscribers(), seed.beat.clone());
-        let authenticator = Box::new(auth.for_shard(reply));
-        let (settings, authorizer, tenants, storage) =
-            (settings.clone(), rights.clone(), tenants.clone(), storage.clone());
-        async move {
-            let ShardSeed { mesh, inlet, listeners, metrics, links, .. } = seed;
-            let (thread, bell) = (std::thread::current(), mesh.bell());
-            let wake: Wake = Arc::new(move || {
-                bell.ring();
-                // Before its event loop starts, the shard parks its thread instead.
-                thread.unpark();
-            });
-            let Some(services) = storage.services(shard, metrics.clone(), wake, clock.now(), &tenants) else { return };
-            let ring = Ring::new(ring).unwrap_or_else(|error| panic!("the network ring cannot be made: {error}"));
-            let broker = BrokerParts {
-                shard,
-                settings,
-                metrics,
-                events,
-                wants_sys,
-                services,
-                authenticator,
-                authorizer,
-                tenants,
-            };
-            let parts = ShardParts {
-                broker,
-                beat: beat.for_shard(),
-                mesh,
-                inlet,
-                links,
-                ring,
-                listeners,
-                clock,
-                gate: storage.gate.clone(),
-            };
-            let shard = Shard::new(parts).unwrap_or_else(|error| panic!("the shard cannot watch its links: {error}"));
-            shard.run().await.unwrap_or_else(|error| panic!("the network ring failed: {error}"));
-        }
+        let seed = lock(&seeds)[shard.index()].take().expect("each shard is started once");
+        run_shard(shard, seed, ring, common.clone())
     };
-    Ok(spawn_executors(&executors, start)?)
+    Ok(spawn_executors(&ExecutorsConfig { backend, shards, pin, name: "shard".to_owned() }, start)?)
 }
 
-fn handle_signals(
-    reloader: Reloader,
-    logging: Arc<Logging>,
-    readiness: Arc<Readiness>,
-    senders: Vec<InletSender<Command>>,
-    notifier: &Notifier,
-) -> Result<signals::SignalThread, StartError> {
+/// Recovers the data of a shard, and runs its event loop.
+async fn run_shard(shard: ShardId, seed: ShardSeed, ring: RingConfig, common: Common) {
+    let ShardSeed { mesh, inlet, listeners, links } = seed;
+    let Common { auth, rights: authorizer, storage, control, clock } = common;
+    let state = &control.local.state;
+    let mailbox = state.shards.mailboxes()[shard.index()].clone();
+    let reply: bifro_access::auth::Reply = Arc::new(move |req, outcome| {
+        // A full mailbox drops the answer; the client's CONNECT deadline then ends the attempt.
+        let _ = mailbox.send(Command::Auth { req, outcome });
+    });
+    let (events, wants_sys) = (control.event_sink(shard), control.sys_subscribers());
+    let authenticator = Box::new(auth.for_shard(reply));
+    let (thread, bell) = (std::thread::current(), mesh.bell());
+    let wake: Wake = Arc::new(move || {
+        bell.ring();
+        // Before its event loop starts, the shard parks its thread instead.
+        thread.unpark();
+    });
+    let (metrics, tenants) = (state.metrics[shard.index()].clone(), control.local.registry.clone());
+    let Some(services) = storage.services(shard, metrics.clone(), wake, clock.now(), &tenants) else { return };
+    let ring = Ring::new(ring).unwrap_or_else(|error| panic!("the network ring cannot be made: {error}"));
+    let settings = authorizer.settings.clone();
+    let broker =
+        BrokerParts { shard, settings, metrics, events, wants_sys, services, authenticator, authorizer, tenants };
+    let beat = state.beats[shard.index()].clone().for_shard();
+    let parts = ShardParts { broker, beat, mesh, inlet, links, ring, listeners, clock, gate: storage.gate.clone() };
+    let shard = Shard::new(parts).unwrap_or_else(|error| panic!("the shard cannot watch its links: {error}"));
+    shard.run().await.unwrap_or_else(|error| panic!("the network ring failed: {error}"));
+}
+
+fn handle_signals(reloader: Reloader, logging: Arc<Logging>, notifier: &Notifier) -> io::Result<SignalThread> {
     let deadline = Duration::from_secs(reloader.loaded.config.node.shutdown_deadline_s.into());
+    let control = reloader.control.clone();
     let (notifier, reloader) = (notifier.clone(), Arc::new(Mutex::new(reloader)));
     renewal::start(Arc::downgrade(&reloader))?;
     let act = move |request| match request {
-        Request::Reload => {
-            notifier.reloading(|| reloader.lock().unwrap_or_else(PoisonError::into_inner).reload(&logging))
-        }
+        Request::Reload => notifier.reloading(|| lock(&reloader).reload(&logging)),
         Request::Drain => {
-            readiness.enter(Phase::Draining);
+            control.local.state.readiness.enter(Phase::Draining);
             notifier.stopping(deadline + DRAIN_TIMEOUT + LOG_TIMEOUT);
             tracing::info!(deadline_s = deadline.as_secs(), "draining: no new connections, sessions are being ended");
-            for sender in &senders {
-                reload::send(sender, || Command::Drain { within: deadline });
-            }
+            reload::send_to_all(&control, &|| Command::Drain { within: deadline });
             exit_after(deadline + DRAIN_TIMEOUT, logging.clone());
         }
         Request::Exit => {
@@ -486,7 +434,7 @@ fn handle_signals(
             std::process::exit(1);
         }
     };
-    Ok(signals::start(act)?)
+    signals::start(act)
 }
 
 /// A shard that hangs must not keep the process alive.
@@ -499,16 +447,8 @@ fn exit_after(patience: Duration, logging: Arc<Logging>) {
     });
 }
 
-fn announce(
-    loaded: &Loaded,
-    listeners: &[(&str, String)],
-    admin: &AdminHandle,
-    underlay: Option<&Underlay>,
-    shards: u16,
-    connections_fit: u64,
-    backend: Backend,
-) {
-    for (protocol, address) in listeners {
+fn announce(loaded: &Loaded, local: &Local, admin: &AdminHandle, underlay: Option<&Underlay>, connections_fit: u64) {
+    for (protocol, address) in local.listeners() {
         tracing::info!(protocol, %address, "listening");
     }
     if let Some(address) = admin.address {
@@ -525,5 +465,6 @@ fn announce(
         tracing::info!("this build is not fully optimised: for production or benchmarks, use `cargo build --release`");
     }
     let version = env!("CARGO_PKG_VERSION");
-    tracing::info!(version, io = backend.name(), shards, connections_fit, configuration = %loaded.source, "ready");
+    let (io, shards) = (local.state.backend.name(), local.state.metrics.len());
+    tracing::info!(version, io, shards, connections_fit, configuration = %loaded.source, "ready");
 }

@@ -3,6 +3,7 @@
 //! A thread extends the start timeout until the node is ready, because a restart would only begin the recovery or the
 //! wait for the cluster again. After that it feeds the watchdog, but only when every shard has run since the last time.
 
+use bifro_access::lock;
 use bifro_control::cells::ShardBeat;
 use bifro_core::metrics::ShardMetrics;
 use rustix::time::{ClockId, clock_gettime};
@@ -10,7 +11,7 @@ use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{env, io};
 
@@ -119,7 +120,7 @@ impl Notifier {
 
     fn with(&self, act: impl FnOnce(&mut Service)) {
         if let Some(service) = &self.0 {
-            act(&mut service.lock().unwrap_or_else(PoisonError::into_inner));
+            act(&mut lock(service));
         }
     }
 }

@@ -5,21 +5,18 @@
 //! still take rights away.
 
 use super::cluster::{Fingerprint, fingerprints};
-use super::listeners::{self, ListenerError};
+use super::listeners;
 use super::renewal::Renewals;
 use bifro_access::acl::AclAuthorizer;
 use bifro_access::auth::{AuthPlane, LoadError};
 use bifro_access::revocations::Rights;
-use bifro_broker::{BrokerSettings, Command, Reload, RevokedUsers, TenantRegistry};
+use bifro_broker::{BrokerSettings, Command, Reload, RevokedUsers};
 use bifro_config::Loaded;
 use bifro_control::Control;
-use bifro_control::cells::{AdminState, load_tls};
-use bifro_control::policies::Policies;
-use bifro_core::config::NodeConfig;
+use bifro_control::local::Local;
 use bifro_events::logging::Logging;
 use bifro_transport::links::Certificates;
-use bifro_transport::mesh::InletSender;
-use bifro_transport::stage::tls::{ListenerTls, TlsCell};
+use bifro_transport::stage::tls::TlsCell;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,11 +32,7 @@ pub(super) struct Reloader {
     pub(super) refused: Option<Loaded>,
     pub(super) settings: Arc<BrokerSettings>,
     pub(super) auth: AuthPlane,
-    pub(super) tenants: Arc<TenantRegistry>,
-    pub(super) policies: Arc<Policies>,
     pub(super) control: Arc<Control>,
-    pub(super) senders: Vec<InletSender<Command>>,
-    pub(super) admin: AdminState,
     pub(super) admin_tls: Option<Arc<TlsCell>>,
     pub(super) cluster_tls: Option<Certificates>,
     pub(super) renewals: Renewals,
@@ -81,12 +74,12 @@ impl Reloader {
     }
 
     pub(super) fn show_refusal(&self) {
-        self.control.metrics().reload_refused.set((self.refused.is_some() || self.renewals.has_refused()).into());
+        self.control.local.metrics.reload_refused.set((self.refused.is_some() || self.renewals.has_refused()).into());
     }
 
     /// Takes away the rights that the valid files of `next` no longer give.
     fn revoke(&self, next: &Loaded, logging: &Logging) {
-        let current = self.admin.events.acl();
+        let current = self.control.local.state.events.acl();
         let acl = match self.load_acl(next) {
             Ok(new) => Arc::new(new.within(current)),
             Err(_) => current,
@@ -99,13 +92,14 @@ impl Reloader {
         next.check_effects()?;
         self.control.check_queues(next)?;
         let renewals = Renewals::of(&next.config);
-        let certificates = self.load_certificates(&next.config)?;
+        let running = next.config.listener.iter().take(self.settings.listeners.len());
+        let certificates = running.map(listeners::load_certificates).collect::<Result<Vec<_>, _>>()?;
         let admin_tls = crate::admin::load_certificates(&next.config.admin)?;
         let acl = Arc::new(self.load_acl(next)?);
         // The last step that can fail; it changes nothing if it does.
         let revoked = self.auth.reload(&next.auth, &next.auth_chains(), &next.config.listener)?;
-        for (index, certificate) in certificates {
-            if let Some(cell) = &self.settings.listeners[index].stages.tls {
+        for (listener, certificate) in self.settings.listeners.iter().zip(certificates) {
+            if let Some((cell, certificate)) = listener.stages.tls.as_ref().zip(certificate) {
                 cell.replace(certificate);
             }
         }
@@ -117,12 +111,12 @@ impl Reloader {
         logging.apply(&next.config.log);
         let reload = self.send_rights(next, acl, revoked, logging);
         if let Some(cluster) = &next.config.cluster {
-            self.admin.cluster.set_place(&super::cluster::place(cluster, &next.config.store));
+            self.control.local.state.cluster.set_place(&super::cluster::place(cluster, &next.config.store));
         }
-        if let Some(storage) = self.admin.storage.get() {
+        if let Some(storage) = self.control.local.state.storage.get() {
             storage.set_move_limit(next.config.store.move_bytes_per_s());
         }
-        self.control.reload_queues(next);
+        self.control.queues.set_file(next);
         self.control.warn_of_unknown_names();
         super::warn_of_config(next);
         wait_for_shards(&reload);
@@ -137,33 +131,20 @@ impl Reloader {
         revoked: RevokedUsers,
         logging: &Logging,
     ) -> Arc<Reload> {
+        let Local { policies, registry, .. } = &*self.control.local;
         self.control.revocations().set_file_lines(&self.auth);
-        let updating = self.policies.set_file(loaded);
-        let tenants = self.tenants.reload(self.policies.clone());
-        logging.events().explain_with(listeners::reasons(loaded, acl.clone()).with(self.policies.clone()));
+        let updating = policies.set_file(loaded);
+        let tenants = registry.reload(policies.clone());
+        logging.events().explain_with(listeners::reasons(loaded, acl.clone()).with(policies.clone()));
         let rights = Rights { acl, revocations: self.control.revocations().clone(), settings: self.settings.clone() };
         let reload = Arc::new(Reload { authorizer: Arc::new(rights), tenants, revoked: Arc::new(revoked) });
-        for sender in &self.senders {
-            send(sender, || Command::Reload(reload.clone()));
-        }
+        send_to_all(&self.control, &|| Command::Reload(reload.clone()));
         drop(updating);
         reload
     }
 
     fn load_acl(&self, loaded: &Loaded) -> Result<AclAuthorizer, LoadError> {
         Ok(AclAuthorizer::load(&loaded.acl)?.with(self.control.accounts().clone()))
-    }
-
-    fn load_certificates(&self, config: &NodeConfig) -> Result<Vec<(usize, ListenerTls)>, ListenerError> {
-        let mut loaded = Vec::new();
-        for (index, listener) in config.listener.iter().enumerate().take(self.settings.listeners.len()) {
-            if let Some(tls) = listener.tls.as_ref().filter(|_| listener.protocol.is_tls()) {
-                let certificate = load_tls(tls);
-                let named = |source| ListenerError::Tls { name: listeners::name(listener), source };
-                loaded.push((index, certificate.map_err(named)?));
-            }
-        }
-        Ok(loaded)
     }
 }
 
@@ -180,8 +161,10 @@ fn wait_for_shards(reload: &Arc<Reload>) {
 }
 
 /// Sends a command that must not be lost: a full mailbox is tried again, since the shard empties it every turn.
-pub(super) fn send(sender: &InletSender<Command>, command: impl Fn() -> Command) {
-    while sender.send(command()).is_err() {
-        std::thread::sleep(Duration::from_millis(1));
+pub(super) fn send_to_all(control: &Control, command: &dyn Fn() -> Command) {
+    for mailbox in control.local.state.shards.mailboxes() {
+        while mailbox.send(command()).is_err() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 }

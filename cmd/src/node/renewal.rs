@@ -7,7 +7,8 @@
 //! between the poll before they were read and the end of the reading. Only revocations do not wait for the others.
 
 use super::listeners;
-use super::reload::{Reloader, send};
+use super::reload::{Reloader, send_to_all};
+use bifro_access::lock;
 use bifro_broker::Command;
 use bifro_control::cells::{load_revocations, load_tls};
 use bifro_core::config::{ClusterTlsConfig, NodeConfig, TlsConfig};
@@ -15,7 +16,7 @@ use bifro_transport::stage::tls::TlsCell;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Mutex, PoisonError, Weak};
+use std::sync::{Mutex, Weak};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -139,7 +140,7 @@ impl Reloader {
                     files.renew(tls, self.settings.listeners[index].stages.tls.as_ref()?)?;
                     if tls.client_ca.is_some() {
                         self.control.revocations().set_authorities(&self.settings);
-                        self.senders.iter().for_each(|shard| send(shard, || Command::ReviewCertificates));
+                        send_to_all(&self.control, &|| Command::ReviewCertificates);
                     }
                 }
                 Holder::Admin => files.renew(config.admin.tls.as_ref()?, self.admin_tls.as_ref()?)?,
@@ -166,7 +167,7 @@ impl Reloader {
 /// The thread cannot be started.
 pub(super) fn start(reloader: Weak<Mutex<Reloader>>) -> io::Result<()> {
     let run = move || {
-        while reloader.upgrade().is_some_and(|it| it.lock().unwrap_or_else(PoisonError::into_inner).renew()) {
+        while reloader.upgrade().is_some_and(|it| lock(&it).renew()) {
             thread::sleep(POLL);
         }
     };

@@ -6,11 +6,9 @@
 //!
 //! Time is counted in checks, one per second, so a pause of the whole process or machine is not taken for a stall.
 
-use bifro_broker::Command;
-use bifro_control::cells::ShardBeat;
+use bifro_control::cells::AdminState;
 use bifro_events::logging::Logging;
-use bifro_transport::cores::{Executors, SHARD_PANIC_EXIT_CODE, ShardThread};
-use bifro_transport::mesh::InletSender;
+use bifro_transport::cores::{SHARD_PANIC_EXIT_CODE, ShardThread};
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -22,25 +20,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A shard spins if one turn has used this many times `admin.stall_s` of CPU time.
 const SPIN_FACTOR: u32 = 6;
-
-/// A shard, and the ways to wake it.
-pub(super) struct Watched {
-    pub(super) beat: Arc<ShardBeat>,
-    pub(super) thread: ShardThread,
-    pub(super) inlet: InletSender<Command>,
-}
-
-/// All shards, in order.
-pub(super) fn watched(
-    beats: &[Arc<ShardBeat>],
-    executors: &Executors,
-    inlets: &[InletSender<Command>],
-) -> Vec<Watched> {
-    let shards = beats.iter().zip(executors.shards()).zip(inlets);
-    shards
-        .map(|((beat, thread), inlet)| Watched { beat: beat.clone(), thread: thread.clone(), inlet: inlet.clone() })
-        .collect()
-}
 
 /// A thread's activity as reported by `/proc`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,20 +113,25 @@ impl Watch {
 }
 
 /// Starts the thread. It ignores shards that have not started their loop yet, or have exited.
-pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -> io::Result<()> {
-    let mut watches: Vec<Watch> = shards.iter().map(|_| Watch::default()).collect();
+pub(super) fn start(
+    state: AdminState,
+    threads: Vec<ShardThread>,
+    stall_s: u32,
+    logging: Arc<Logging>,
+) -> io::Result<()> {
+    let mut watches: Vec<Watch> = threads.iter().map(|_| Watch::default()).collect();
     let watch = move || {
         loop {
             std::thread::sleep(CHECK_INTERVAL);
             logging.events().tell_repeated(std::time::Instant::now());
             // The allocator does this only while it is in use, so an idle node would keep its peak.
             mimalloc::collect(false);
-            for (shard, (watched, watch)) in shards.iter().zip(&mut watches).enumerate() {
-                if !Path::new("/proc/self/task").join(watched.thread.id.to_string()).exists() {
+            for (shard, (thread, watch)) in threads.iter().zip(&mut watches).enumerate() {
+                if !Path::new("/proc/self/task").join(thread.id.to_string()).exists() {
                     continue;
                 }
-                let activity = Activity::read(watched.thread.id);
-                match watch.check(watched.beat.last(), activity, stall_s.max(1)) {
+                let activity = Activity::read(thread.id);
+                match watch.check(state.beats[shard].last(), activity, stall_s.max(1)) {
                     Finding::Healthy => continue,
                     Finding::Recovered(quiet) => {
                         tracing::warn!(shard, seconds = quiet, "the shard turns again");
@@ -172,8 +156,8 @@ pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -
                         std::process::exit(SHARD_PANIC_EXIT_CODE);
                     }
                 }
-                watched.inlet.wake();
-                watched.thread.wake();
+                state.shards.mailboxes()[shard].wake();
+                thread.wake();
             }
         }
     };

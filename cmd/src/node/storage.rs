@@ -1,6 +1,7 @@
 //! The node's storage, and how each shard gets its services over it.
 
 use super::{StartError, restart};
+use bifro_access::lock;
 use bifro_broker::{Gate, TenantRegistry};
 use bifro_cluster::identity;
 use bifro_config::{Loaded, memory};
@@ -19,7 +20,7 @@ use bifro_store::kv::{FjallConfig, SpaceLimits, files_cached};
 use bifro_store::wal::{Durability, WalConfig, disk_bytes};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Barrier, Mutex, PoisonError};
+use std::sync::{Arc, Barrier, Mutex};
 use std::time::Duration;
 
 /// The key-value engine's block cache as a fraction of the memory budget, and its bounds. It is never freed, and a
@@ -51,14 +52,16 @@ pub(super) struct Storage {
     node: Option<Arc<Node>>,
     /// `None` if the node is volatile, and so is its whole cluster.
     cluster: Option<ClusterGenesis>,
-    cells: Arc<StorageCells>,
+    pub(super) cells: Arc<StorageCells>,
     /// The node has run with `[cluster]`.
     was_member: bool,
-    seed: u64,
+    /// The secret key for hashing client identifiers and topics.
+    pub(super) seed: u64,
     shards: u16,
     /// The node's id, if it is in a cluster.
     member: Option<NodeId>,
-    roles: Roles,
+    /// The configured roles that the node can fill.
+    pub(super) roles: Roles,
     ack_wait: Duration,
     shard_cells: Cells,
     pub(super) gate: Arc<Gate>,
@@ -84,7 +87,7 @@ impl Recovery {
         let read = match read {
             Ok(read) => Some(read),
             Err(error) => {
-                self.error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+                lock(&self.error).get_or_insert(error);
                 self.has_failed.store(true, Ordering::Release);
                 None
             }
@@ -95,7 +98,7 @@ impl Recovery {
 
     /// Takes the first error. The shards check `has_failed`, so this does not affect them.
     fn take_error(&self) -> Option<HostError> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.error).take()
     }
 }
 
@@ -137,20 +140,6 @@ impl Storage {
         })
     }
 
-    /// The secret key for hashing client identifiers and topics.
-    pub(super) const fn seed(&self) -> u64 {
-        self.seed
-    }
-
-    /// The configured roles that the node can fill.
-    pub(super) const fn roles(&self) -> Roles {
-        self.roles
-    }
-
-    pub(super) fn cells(&self) -> Arc<StorageCells> {
-        self.cells.clone()
-    }
-
     /// Recovers a shard's services. Call it once on each shard's thread. `None` if any shard fails to recover; then the
     /// node does not start.
     pub(super) fn services(
@@ -169,7 +158,9 @@ impl Storage {
         });
         let Some(node) = &self.node else {
             let services = match &self.cluster {
-                Some(cluster) => RangeServices::diskless(placement, cluster, self.cells(), exit_process(), tenant),
+                Some(cluster) => {
+                    RangeServices::diskless(placement, cluster, self.cells.clone(), exit_process(), tenant)
+                }
                 None => RangeServices::volatile(placement, self.seed),
             };
             return Some(match self.member {
@@ -262,12 +253,8 @@ fn knows_peers(data_dir: &str) -> bool {
 
 /// Opens and locks the data directory, unless the node is volatile.
 pub(super) fn directory(loaded: &Loaded) -> Result<Option<NodeDir>, StartError> {
-    match loaded.config.store.durability {
-        StoreDurability::Volatile => Ok(None),
-        StoreDurability::Fsync | StoreDurability::Os => {
-            Ok(Some(NodeDir::open(Path::new(&loaded.config.node.data_dir))?))
-        }
-    }
+    let is_durable = loaded.config.store.durability != StoreDurability::Volatile;
+    Ok(is_durable.then(|| NodeDir::open(Path::new(&loaded.config.node.data_dir))).transpose()?)
 }
 
 /// Refuses a data directory on which `fsync` would promise what it cannot keep.

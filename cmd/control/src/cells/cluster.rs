@@ -1,6 +1,6 @@
 //! The cluster, as the membership thread shows it.
 
-use bifro_cluster::{Handle, UnderlayMetrics};
+use bifro_cluster::Handle;
 use bifro_core::traffic::{Place, Rule, Traffic};
 use bifro_swim::{Key, Record};
 use std::sync::{Arc, OnceLock};
@@ -22,25 +22,15 @@ impl ClusterCell {
             handle.set_place(place.to_string());
         }
     }
-}
 
-impl ClusterCell {
-    pub(crate) fn handle(&self) -> Option<&Handle> {
+    /// `None` until the node has joined.
+    pub fn handle(&self) -> Option<&Handle> {
         self.0.get()
     }
 
     /// The current members, once this node has joined a cluster.
     pub fn view(&self) -> Option<Arc<bifro_cluster::View>> {
         self.handle().map(|handle| handle.view.get())
-    }
-
-    pub fn metrics(&self) -> Option<&Arc<UnderlayMetrics>> {
-        self.0.get().map(|handle| &handle.metrics)
-    }
-
-    /// Whether the node has joined.
-    pub fn has_joined(&self) -> bool {
-        self.0.get().is_some()
     }
 
     /// The verdict on this node, if it says that the node can serve no clients.

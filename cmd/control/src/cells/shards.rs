@@ -1,15 +1,11 @@
-//! Sends a range command to all shards of this node without blocking. The last shard to answer delivers the combined
-//! result.
+//! The mailboxes of the shards of this node.
 
-use bifro_access::lock;
 use bifro_broker::{Command, RangeReply};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_transport::mesh::InletSender;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock};
-
-/// Receives the combined answer.
-type Done = Box<dyn FnOnce(RangeAnswer) + Send>;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::oneshot;
 
 /// The shards, once they have been started.
 #[derive(Clone, Default)]
@@ -21,13 +17,6 @@ impl fmt::Debug for ShardsCell {
     }
 }
 
-/// What has been answered so far.
-struct Gathering {
-    left: usize,
-    answer: RangeAnswer,
-    done: Option<Done>,
-}
-
 impl ShardsCell {
     /// Registers the shards' mailboxes.
     pub fn show(&self, shards: Vec<InletSender<Command>>) {
@@ -35,37 +24,31 @@ impl ShardsCell {
         let _ = self.0.set(shards);
     }
 
-    /// Returns false if there is no such shard, or its mailbox is full.
-    pub(crate) fn send(&self, shard: usize, command: Command) -> bool {
-        self.0.get().and_then(|shards| shards.get(shard)).is_some_and(|shard| shard.send(command).is_ok())
+    /// The mailboxes in the order of the shards. Empty until the shards have been started.
+    pub fn mailboxes(&self) -> &[InletSender<Command>] {
+        self.0.get().map_or_default(Vec::as_slice)
     }
 
-    /// Sends a command to all shards. `done` runs on the thread of the last to answer, and not at all if one never
-    /// answers.
-    pub fn ask(&self, command: RangeCommand, done: Done) {
+    /// Sends a command to all shards, and combines their answers. `None` if a shard drops the command.
+    pub(crate) async fn ask(&self, command: RangeCommand) -> Option<RangeAnswer> {
         let Some(shards) = self.0.get() else {
-            return done(RangeAnswer::of(Err("the node is starting: try again".to_owned())));
+            return Some(RangeAnswer::of(Err("the node is starting: try again".to_owned())));
         };
-        let gathering = Gathering { left: shards.len(), answer: RangeAnswer::default(), done: Some(done) };
-        let gathering = Arc::new(Mutex::new(gathering));
+        let mut asked = Vec::new();
         for shard in shards {
-            let gathering = gathering.clone();
-            let reply = RangeReply::new(move |answer| take(&gathering, answer));
+            let (answer, answered) = oneshot::channel();
+            // The caller may have given up.
+            let reply = RangeReply::new(move |ranges| drop(answer.send(ranges)));
             if let Err(Command::Ranges { reply, .. }) = shard.send(Command::Ranges { command, reply }) {
                 reply.send(RangeAnswer::of(Err("a shard is too busy: try again".to_owned())));
             }
+            asked.push(answered);
         }
-    }
-}
-
-fn take(gathering: &Mutex<Gathering>, answer: RangeAnswer) {
-    let mut gathering = lock(gathering);
-    gathering.answer.join(answer);
-    gathering.left -= 1;
-    if gathering.left == 0
-        && let Some(done) = gathering.done.take()
-    {
-        done(std::mem::take(&mut gathering.answer));
+        let mut all = RangeAnswer::default();
+        for answered in asked {
+            all.join(answered.await.ok()?);
+        }
+        Some(all)
     }
 }
 
@@ -73,27 +56,24 @@ fn take(gathering: &Mutex<Gathering>, answer: RangeAnswer) {
 mod tests {
     use super::*;
     use bifro_transport::mesh::inlet;
-    use std::sync::mpsc;
+    use futures_util::FutureExt;
 
     #[test]
     fn the_answer_comes_when_all_shards_have_said_something_and_a_full_mailbox_is_told() {
         let cell = ShardsCell::default();
-        let (sender, receiver) = mpsc::channel();
-        let ask = |cell: &ShardsCell| {
-            let sender = sender.clone();
-            cell.ask(RangeCommand::Show, Box::new(move |answer| sender.send(answer.refusal).expect("the test waits")));
-        };
-        ask(&cell);
-        assert!(receiver.try_recv().expect("at once").is_some_and(|why| why.contains("starting")));
+        let ask = || Box::pin(cell.ask(RangeCommand::Show));
+        let refusal = |answer: Option<RangeAnswer>| answer.and_then(|answer| answer.refusal).expect("it is refused");
+        assert!(refusal(ask().now_or_never().expect("at once")).contains("starting"));
         let ((one, first), (other, _second)) = (inlet(4), inlet(1));
         cell.show(vec![one, other]);
-        ask(&cell);
-        let Some(Command::Ranges { reply, .. }) = first.pop() else { panic!("it was asked") };
-        reply.send(RangeAnswer::default());
-        assert!(receiver.try_recv().is_err(), "the other has not answered");
-        ask(&cell);
-        let Some(Command::Ranges { reply, .. }) = first.pop() else { panic!("it was asked") };
-        reply.send(RangeAnswer::default());
-        assert!(receiver.try_recv().expect("by both").is_some_and(|why| why.contains("too busy")));
+        let answered_by_first = || {
+            let mut asked = ask();
+            assert!(asked.as_mut().now_or_never().is_none());
+            let Some(Command::Ranges { reply, .. }) = first.pop() else { panic!("it was asked") };
+            reply.send(RangeAnswer::default());
+            asked.now_or_never()
+        };
+        assert!(answered_by_first().is_none(), "the other has not answered");
+        assert!(refusal(answered_by_first().expect("by both")).contains("too busy"));
     }
 }

@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 calls! { Local: ReportLoad = "report_load", SetDraining = "set_draining", Leave = "leave", OnRanges = "on_ranges" }
@@ -97,10 +96,7 @@ impl Call for OnRanges {
     type Answer = RangeAnswer;
 
     async fn run(self, local: &Arc<Local>) -> Answer<RangeAnswer> {
-        let (answer, answered) = oneshot::channel();
-        // The caller may have given up.
-        local.state.shards.ask(self.0, Box::new(move |ranges| drop(answer.send(ranges))));
-        let answer = timeout(SHARD_TIMEOUT, answered).await.ok().and_then(Result::ok);
+        let answer = timeout(SHARD_TIMEOUT, local.state.shards.ask(self.0)).await.ok().flatten();
         answer.ok_or_else(|| Problem::unavailable("a shard has not answered: try again"))
     }
 }

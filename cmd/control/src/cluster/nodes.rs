@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn list_nodes(peers: Arc<Peers>, _: Principal, query: NodesQuery) -> Answer<ClusterPage> {
     let state = &peers.local.state;
-    if state.seeds.is_some() && !state.cluster.has_joined() {
+    if state.seeds.is_some() && state.cluster.handle().is_none() {
         return Err(Problem::unavailable("the node has not joined its cluster yet: /foundedz and /readyz say more"));
     }
     let loads = if query.loads == Some(false) { HashMap::new() } else { commands::loads(&peers).await };

@@ -56,7 +56,7 @@ pub struct Local {
     /// Known before the listeners are open.
     pub(crate) listener_count: usize,
     pub(crate) cursors: Cursors,
-    pub(crate) registry: Arc<TenantRegistry>,
+    pub registry: Arc<TenantRegistry>,
     pub policies: Arc<Policies>,
     pub clock: ClusterClock,
     pub(crate) shards: Shards,
@@ -120,7 +120,7 @@ impl Local {
     }
 
     /// The threads that call web services for logins, permissions and events.
-    pub(crate) fn webhook_runtime(&self) -> &Handle {
+    pub fn webhook_runtime(&self) -> &Handle {
         let count = self.shards.all().len().div_ceil(SHARDS_PER_WEBHOOK_THREAD);
         self.webhook_runtime.get_or_init(|| start_threads("webhook", count))
     }

@@ -28,16 +28,16 @@ type Visit<'a> = Box<dyn FnMut(usize, ClientReport) + Send + 'a>;
 
 #[derive(Debug)]
 pub(crate) struct Shards {
-    mailboxes: ShardsCell,
+    cell: ShardsCell,
     /// One slice at a time for each shard, however many lists are being read.
     scanning: Vec<tokio::sync::Mutex<()>>,
     throttle: Throttle,
 }
 
 impl Shards {
-    pub(crate) fn new(mailboxes: ShardsCell, count: usize) -> Self {
+    pub(crate) fn new(cell: ShardsCell, count: usize) -> Self {
         Self {
-            mailboxes,
+            cell,
             scanning: (0..count).map(|_| tokio::sync::Mutex::new(())).collect(),
             throttle: Throttle::default(),
         }
@@ -54,7 +54,7 @@ impl Shards {
 
     /// Returns false if there is no such shard, or its mailbox is full.
     pub(crate) fn tell(&self, shard: usize, command: AdminCommand) -> bool {
-        self.mailboxes.send(shard, Command::Admin(Box::new(command)))
+        self.cell.mailboxes().get(shard).is_some_and(|mailbox| mailbox.send(Command::Admin(Box::new(command))).is_ok())
     }
 
     /// Sends a command at once, so that commands keep the order of these calls. The future gives the answer.

@@ -183,7 +183,8 @@ impl Queues {
         Ok(())
     }
 
-    pub(crate) fn set_file(&self, loaded: &Loaded) {
+    /// Puts the queues and connectors of a file in force.
+    pub fn set_file(&self, loaded: &Loaded) {
         *lock(&self.file) = Arc::new(file_of(loaded));
         self.wake.notify_one();
     }
@@ -203,7 +204,8 @@ impl Queues {
         Ok(())
     }
 
-    pub(crate) fn statuses(&self) -> Arc<[Status]> {
+    /// The partitions that this node leads.
+    pub fn statuses(&self) -> Arc<[Status]> {
         lock(&self.statuses).clone()
     }
 
