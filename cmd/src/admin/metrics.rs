@@ -3,11 +3,9 @@
 //! Series are bounded: metrics times shards, kinds of events, resources times (`tenant_metrics_max` + 1).
 
 use super::process::Reading;
-use super::queue_metrics::QueueCollector;
-use super::session_metrics::SessionCollector;
-use super::{AdminState, Context};
-use bifro_cluster::{UnderlayMetrics, View};
-use bifro_control::ApiMetrics;
+use super::{Context, queue_metrics, session_metrics};
+use bifro_control::Control;
+use bifro_control::cells::AdminState;
 use bifro_core::metrics::{BUCKETS_US, Histogram, Kind, ShardMetrics, TenantTraffic};
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::TenantName;
@@ -44,6 +42,27 @@ pub(super) fn pseudonym(name: impl Hash) -> String {
     format!("hidden-{:016x}", KEY.hash_one(name))
 }
 
+/// What one reader of the page gets.
+#[derive(Clone, Debug)]
+pub(super) struct Scrape {
+    pub(super) control: Arc<Control>,
+    pub(super) names: Names,
+    tenant_metrics_max: usize,
+    per_shard: bool,
+}
+
+type Encode = fn(&mut DescriptorEncoder<'_>, &Scrape) -> fmt::Result;
+
+/// A part of the page.
+#[derive(Debug)]
+struct Section(Scrape, Encode);
+
+impl Collector for Section {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        self.1(&mut encoder, &self.0)
+    }
+}
+
 /// The page as of now.
 ///
 /// # Errors
@@ -51,8 +70,10 @@ pub(super) fn pseudonym(name: impl Hash) -> String {
 pub(super) fn encode(context: &Context, names: Names, per_shard: bool) -> Result<String, fmt::Error> {
     let Context { state, control, .. } = context;
     let tenant_metrics_max = if names == Names::Shown { context.tenant_metrics_max } else { 0 };
+    let scrape = Scrape { control: control.clone(), names, tenant_metrics_max, per_shard };
+    let section = |encode: Encode| Box::new(Section(scrape.clone(), encode));
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(ProcessCollector));
+    registry.register_collector(section(encode_process));
     let node = registry.sub_registry_with_prefix("bifro");
     node.register("build", "Version of the broker", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
     node.register("io", "Kernel interface for sockets", Info::new([("backend", state.backend.name())]));
@@ -61,17 +82,13 @@ pub(super) fn encode(context: &Context, names: Names, per_shard: bool) -> Result
         let help = "Persistent sessions in ranges without a leader, estimated from the last counts of leaders";
         node.register("sessions_unled", help, ConstGauge::new(i64::try_from(sessions).unwrap_or(i64::MAX)));
     }
-    if let Some((metrics, view)) = state.cluster.handle().map(|handle| &handle.metrics).zip(state.cluster.view()) {
-        node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone(), view)));
-    }
-    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(control.current_metrics())));
-    node.sub_registry_with_prefix("queue")
-        .register_collector(Box::new(QueueCollector(control.queues.statuses(), names)));
-    let sessions = SessionCollector(control.filling_sessions(), names);
-    node.sub_registry_with_prefix("session").register_collector(Box::new(sessions));
-    node.register_collector(Box::new(NodeCollector { state: state.clone(), tenant_metrics_max, per_shard }));
+    node.sub_registry_with_prefix("cluster").register_collector(section(encode_cluster));
+    node.sub_registry_with_prefix("api").register_collector(section(encode_api));
+    node.sub_registry_with_prefix("queue").register_collector(section(queue_metrics::encode));
+    node.sub_registry_with_prefix("session").register_collector(section(session_metrics::encode));
+    node.register_collector(section(encode_node));
     node.register_collector(Box::new(state.certificates.clone()));
-    node.register_collector(Box::new(TenantCollector { state: state.clone(), tenant_metrics_max }));
+    node.register_collector(section(encode_tenants));
     let mut page = String::new();
     text::encode(&mut page, &registry)?;
     Ok(page)
@@ -93,25 +110,17 @@ fn describe<'e>(
 }
 
 /// The shards, the storage, the traffic of tenants, and the events.
-#[derive(Debug)]
-struct NodeCollector {
-    state: AdminState,
-    tenant_metrics_max: usize,
-    per_shard: bool,
-}
-
-impl Collector for NodeCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        encode_shards(&mut encoder, &self.state.metrics, self.per_shard)?;
-        if let Some(storage) = self.state.storage.get() {
-            encode_cells(&mut encoder, |visit| storage.each(visit))?;
-            for (name, help, histogram) in storage.histograms() {
-                encode_histogram(&mut encoder, name, help, &[histogram])?;
-            }
+fn encode_node(encoder: &mut DescriptorEncoder<'_>, scrape: &Scrape) -> fmt::Result {
+    let state = &scrape.control.local.state;
+    encode_shards(encoder, &state.metrics, scrape.per_shard)?;
+    if let Some(storage) = state.storage.get() {
+        encode_cells(encoder, |visit| storage.each(visit))?;
+        for (name, help, histogram) in storage.histograms() {
+            encode_histogram(encoder, name, help, &[histogram])?;
         }
-        encode_traffic(&mut encoder, &self.state, self.tenant_metrics_max)?;
-        encode_events(&mut encoder, &self.state)
     }
+    encode_traffic(encoder, state, scrape.tenant_metrics_max)?;
+    encode_events(encoder, state)
 }
 
 /// Encodes the sum of `parts`.
@@ -125,13 +134,8 @@ fn encode_histogram(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str,
     metric.encode_histogram::<NoLabelSet>(seconds(sum), count, &buckets, None)
 }
 
-#[derive(Debug)]
-struct ApiCollector(Arc<ApiMetrics>);
-
-impl Collector for ApiCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        encode_cells(&mut encoder, |visit| self.0.each(visit))
-    }
+fn encode_api(encoder: &mut DescriptorEncoder<'_>, scrape: &Scrape) -> fmt::Result {
+    encode_cells(encoder, |visit| scrape.control.current_metrics().each(visit))
 }
 
 type Tenants = Vec<(TenantName, Arc<Quota>)>;
@@ -165,23 +169,19 @@ fn encode_traffic(encoder: &mut DescriptorEncoder<'_>, state: &AdminState, max: 
 }
 
 /// The underlay's cells, and the sick nodes.
-#[derive(Debug)]
-struct ClusterCollector(Arc<UnderlayMetrics>, Arc<View>);
-
-impl Collector for ClusterCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Self(cells, view) = self;
-        encode_cells(&mut encoder, |visit| cells.each(visit))?;
-        let help = "1 for each node that cannot join, is slow or is shut out. 0 for this node while it has no fault";
-        let mut metric = describe(&mut encoder, "node_sick", Kind::Gauge, help)?;
-        for node in view.running().filter(|node| node.id == view.me.id || view.verdicts.of(node.id).cause.is_some()) {
-            let (id, verdict) = (node.id.to_string(), view.verdicts.of(node.id));
-            let (cause, remedy) = verdict.cause.map_or_default(|cause| (cause.name(), cause.remedy(node)));
-            let labels = [("node", &*id), ("state", verdict.state.name()), ("cause", cause), ("remedy", &remedy)];
-            encode_value(Kind::Gauge, verdict.cause.is_some().into(), metric.encode_family(&labels)?)?;
-        }
-        Ok(())
+fn encode_cluster(encoder: &mut DescriptorEncoder<'_>, scrape: &Scrape) -> fmt::Result {
+    let Some(handle) = scrape.control.local.state.cluster.handle() else { return Ok(()) };
+    let view = handle.view.get();
+    encode_cells(encoder, |visit| handle.metrics.each(visit))?;
+    let help = "1 for each node that cannot join, is slow or is shut out. 0 for this node while it has no fault";
+    let mut metric = describe(encoder, "node_sick", Kind::Gauge, help)?;
+    for node in view.running().filter(|node| node.id == view.me.id || view.verdicts.of(node.id).cause.is_some()) {
+        let (id, verdict) = (node.id.to_string(), view.verdicts.of(node.id));
+        let (cause, remedy) = verdict.cause.map_or_default(|cause| (cause.name(), cause.remedy(node)));
+        let labels = [("node", &*id), ("state", verdict.state.name()), ("cause", cause), ("remedy", &remedy)];
+        encode_value(Kind::Gauge, verdict.cause.is_some().into(), metric.encode_family(&labels)?)?;
     }
+    Ok(())
 }
 
 /// Name, kind, help and value of a cell.
@@ -253,69 +253,56 @@ fn encode_events(encoder: &mut DescriptorEncoder<'_>, state: &AdminState) -> fmt
 }
 
 /// Usage and limits of the listed tenants, and the usage of all others together.
-#[derive(Debug)]
-struct TenantCollector {
-    state: AdminState,
-    tenant_metrics_max: usize,
+fn encode_tenants(encoder: &mut DescriptorEncoder<'_>, scrape: &Scrape) -> fmt::Result {
+    let (listed, others, label) = split_tenants(&scrape.control.local.state, scrape.tenant_metrics_max);
+    let series = |metric: &mut MetricEncoder<'_>, tenant: &str, resource: Resource, value| {
+        encode_gauge(value, metric.encode_family(&[("tenant", tenant), ("resource", resource.key())])?)
+    };
+    let help = "What a tenant uses of a resource; for rates, within the last second that saw any";
+    let mut used = describe(encoder, "tenant_used", Kind::Gauge, help)?;
+    for (tenant, quota) in &listed {
+        // Rates without a limit are not counted.
+        for &resource in Resource::ALL.iter().filter(|it| !it.is_rate() || quota.limit(**it) > 0) {
+            series(&mut used, tenant, resource, quota.used(resource))?;
+        }
+    }
+    // A sum of rates or limits would mean nothing: some of the others may have no limit.
+    for &resource in Resource::ALL.iter().filter(|it| !it.is_rate() && !others.is_empty()) {
+        let sum = others.iter().fold(0, |sum, (_, quota)| quota.used(resource).saturating_add(sum));
+        series(&mut used, label, resource, sum)?;
+    }
+    let help = "Limit of a tenant's resource; absent where there is none";
+    let mut limit = describe(encoder, "tenant_limit", Kind::Gauge, help)?;
+    for (tenant, quota) in &listed {
+        for &resource in Resource::ALL.iter().filter(|it| quota.limit(**it) > 0) {
+            series(&mut limit, tenant, resource, quota.limit(resource))?;
+        }
+    }
+    Ok(())
 }
 
-impl Collector for TenantCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (listed, others, label) = split_tenants(&self.state, self.tenant_metrics_max);
-        let series = |metric: &mut MetricEncoder<'_>, tenant: &str, resource: Resource, value| {
-            encode_gauge(value, metric.encode_family(&[("tenant", tenant), ("resource", resource.key())])?)
-        };
-        let help = "What a tenant uses of a resource; for rates, within the last second that saw any";
-        let mut used = describe(&mut encoder, "tenant_used", Kind::Gauge, help)?;
-        for (tenant, quota) in &listed {
-            // Rates without a limit are not counted.
-            for &resource in Resource::ALL.iter().filter(|it| !it.is_rate() || quota.limit(**it) > 0) {
-                series(&mut used, tenant, resource, quota.used(resource))?;
-            }
-        }
-        // A sum of rates or limits would mean nothing: some of the others may have no limit.
-        for &resource in Resource::ALL.iter().filter(|it| !it.is_rate() && !others.is_empty()) {
-            let sum = others.iter().fold(0, |sum, (_, quota)| quota.used(resource).saturating_add(sum));
-            series(&mut used, label, resource, sum)?;
-        }
-        let help = "Limit of a tenant's resource; absent where there is none";
-        let mut limit = describe(&mut encoder, "tenant_limit", Kind::Gauge, help)?;
-        for (tenant, quota) in &listed {
-            for &resource in Resource::ALL.iter().filter(|it| quota.limit(**it) > 0) {
-                series(&mut limit, tenant, resource, quota.limit(resource))?;
-            }
-        }
-        Ok(())
+fn encode_process(encoder: &mut DescriptorEncoder<'_>, _: &Scrape) -> fmt::Result {
+    let reading = Reading::now();
+    if let Some(seconds) = reading.cpu_s {
+        let help = "User and system CPU time, in seconds";
+        let metric = encoder.encode_descriptor("process_cpu_seconds", help, None, MetricType::Counter)?;
+        ConstCounter::new(seconds).encode(metric)?;
     }
-}
-
-#[derive(Debug)]
-struct ProcessCollector;
-
-impl Collector for ProcessCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let reading = Reading::now();
-        if let Some(seconds) = reading.cpu_s {
-            let help = "User and system CPU time, in seconds";
-            let metric = encoder.encode_descriptor("process_cpu_seconds", help, None, MetricType::Counter)?;
-            ConstCounter::new(seconds).encode(metric)?;
-        }
-        if let Some(start) = reading.start_s {
-            let help = "Start of the process, in seconds since the Unix epoch";
-            let metric = encoder.encode_descriptor("process_start_time_seconds", help, None, MetricType::Gauge)?;
-            ConstGauge::new(start).encode(metric)?;
-        }
-        let levels = [
-            ("process_resident_memory_bytes", "Resident memory, in bytes", reading.resident_bytes),
-            ("process_virtual_memory_bytes", "Virtual memory, in bytes", reading.virtual_bytes),
-            ("process_open_fds", "Open file descriptors", reading.open_fds),
-            ("process_max_fds", "Open file descriptors at most", reading.max_fds),
-            ("process_threads", "Threads", reading.threads),
-        ];
-        for (name, help, value) in levels {
-            let Some(value) = value else { continue };
-            encode_gauge(value, encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
-        }
-        Ok(())
+    if let Some(start) = reading.start_s {
+        let help = "Start of the process, in seconds since the Unix epoch";
+        let metric = encoder.encode_descriptor("process_start_time_seconds", help, None, MetricType::Gauge)?;
+        ConstGauge::new(start).encode(metric)?;
     }
+    let levels = [
+        ("process_resident_memory_bytes", "Resident memory, in bytes", reading.resident_bytes),
+        ("process_virtual_memory_bytes", "Virtual memory, in bytes", reading.virtual_bytes),
+        ("process_open_fds", "Open file descriptors", reading.open_fds),
+        ("process_max_fds", "Open file descriptors at most", reading.max_fds),
+        ("process_threads", "Threads", reading.threads),
+    ];
+    for (name, help, value) in levels {
+        let Some(value) = value else { continue };
+        encode_gauge(value, encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
+    }
+    Ok(())
 }

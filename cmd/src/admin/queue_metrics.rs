@@ -1,14 +1,12 @@
 //! The metrics of the partitions that this node leads.
 
-use super::metrics::{Names, OTHER, pseudonym};
+use super::metrics::{Names, OTHER, Scrape, pseudonym};
 use bifro_api_types::queues::QueueState;
 use bifro_control::PartitionStatus;
-use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use std::cmp::Reverse;
 use std::fmt;
-use std::sync::Arc;
 
 /// Partitions with series. Beyond this, those that need attention least are left out.
 const LISTED_MAX: usize = 1_000;
@@ -36,42 +34,36 @@ const COUNTERS: [Column; 5] = [
     ("refused", "Publishes that the partition has refused because it was full", |it| it.shown.refused as f64),
 ];
 
-#[derive(Debug)]
-pub(super) struct QueueCollector(pub(super) Arc<[PartitionStatus]>, pub(super) Names);
-
-impl QueueCollector {
-    fn labels(&self, status: &PartitionStatus) -> [(&'static str, String); 3] {
-        let (tenant, queue) = status.names();
-        let (tenant, queue) = match self.1 {
-            Names::Shown => (tenant.to_owned(), queue.to_owned()),
-            Names::Hidden => (OTHER.to_owned(), pseudonym((tenant, queue))),
-        };
-        [("tenant", tenant), ("queue", queue), ("partition", status.shown.index.to_string())]
-    }
-}
-
-impl Collector for QueueCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut listed = Vec::from_iter(self.0.iter());
-        bifro_core::sort::by_key(&mut listed, |it| {
-            Reverse((it.shown.state == QueueState::Held, it.shown.bytes + it.shown.dead_letters))
-        });
-        listed.truncate(LISTED_MAX);
-        // While a queue changes its layout, two partitions may have the same labels.
-        bifro_core::sort::by_key(&mut listed, |it| (it.names(), it.shown.index));
-        listed.dedup_by_key(|it| (it.names(), it.shown.index));
-        let labels = Vec::from_iter(listed.iter().map(|status| self.labels(status)));
-        let gauges = GAUGES.iter().map(|column| (MetricType::Gauge, column));
-        for (kind, (name, help, read)) in gauges.chain(COUNTERS.iter().map(|column| (MetricType::Counter, column))) {
-            let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-            for (status, labels) in listed.iter().zip(&labels) {
-                let mut series = metric.encode_family(labels)?;
-                match kind {
-                    MetricType::Counter => series.encode_counter::<NoLabelSet, _, f64>(&read(status), None)?,
-                    _ => series.encode_gauge(&read(status))?,
-                }
+pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, scrape: &Scrape) -> fmt::Result {
+    let partitions = scrape.control.queues.statuses();
+    let mut listed = Vec::from_iter(partitions.iter());
+    bifro_core::sort::by_key(&mut listed, |it| {
+        Reverse((it.shown.state == QueueState::Held, it.shown.bytes + it.shown.dead_letters))
+    });
+    listed.truncate(LISTED_MAX);
+    // While a queue changes its layout, two partitions may have the same labels.
+    bifro_core::sort::by_key(&mut listed, |it| (it.names(), it.shown.index));
+    listed.dedup_by_key(|it| (it.names(), it.shown.index));
+    let labels = Vec::from_iter(listed.iter().map(|status| labels_of(status, scrape.names)));
+    let gauges = GAUGES.iter().map(|column| (MetricType::Gauge, column));
+    for (kind, (name, help, read)) in gauges.chain(COUNTERS.iter().map(|column| (MetricType::Counter, column))) {
+        let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
+        for (status, labels) in listed.iter().zip(&labels) {
+            let mut series = metric.encode_family(labels)?;
+            match kind {
+                MetricType::Counter => series.encode_counter::<NoLabelSet, _, f64>(&read(status), None)?,
+                _ => series.encode_gauge(&read(status))?,
             }
         }
-        Ok(())
     }
+    Ok(())
+}
+
+fn labels_of(status: &PartitionStatus, names: Names) -> [(&'static str, String); 3] {
+    let (tenant, queue) = status.names();
+    let (tenant, queue) = match names {
+        Names::Shown => (tenant.to_owned(), queue.to_owned()),
+        Names::Hidden => (OTHER.to_owned(), pseudonym((tenant, queue))),
+    };
+    [("tenant", tenant), ("queue", queue), ("partition", status.shown.index.to_string())]
 }

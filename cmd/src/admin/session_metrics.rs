@@ -1,12 +1,10 @@
 //! The metrics of the sessions that fill up, among those that this node leads.
 
-use super::metrics::{Names, OTHER, pseudonym};
+use super::metrics::{Names, OTHER, Scrape, pseudonym};
 use bifro_api_types::status::FillingSession;
-use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use std::fmt;
-use std::sync::Arc;
 
 /// Characters of a name in a label. A client id may have 65,535.
 const LABEL_CHARS_MAX: usize = 256;
@@ -20,22 +18,18 @@ const GAUGES: [Column; 2] = [
     ("refusing", "1 while that session makes publishes fail", |it| it.is_refusing.into()),
 ];
 
-#[derive(Debug)]
-pub(super) struct SessionCollector(pub(super) Arc<[FillingSession]>, pub(super) Names);
-
-impl Collector for SessionCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut listed = Vec::from_iter(self.0.iter().map(|session| (labels_of(session, self.1), session)));
-        bifro_core::sort::by(&mut listed, |one, other| one.0.cmp(&other.0));
-        listed.dedup_by(|one, other| one.0 == other.0);
-        for (name, help, read) in GAUGES {
-            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for (labels, session) in &listed {
-                metric.encode_family(labels)?.encode_gauge(&read(session))?;
-            }
+pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, scrape: &Scrape) -> fmt::Result {
+    let sessions = scrape.control.filling_sessions();
+    let mut listed = Vec::from_iter(sessions.iter().map(|session| (labels_of(session, scrape.names), session)));
+    bifro_core::sort::by(&mut listed, |one, other| one.0.cmp(&other.0));
+    listed.dedup_by(|one, other| one.0 == other.0);
+    for (name, help, read) in GAUGES {
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (labels, session) in &listed {
+            metric.encode_family(labels)?.encode_gauge(&read(session))?;
         }
-        Ok(())
     }
+    Ok(())
 }
 
 fn labels_of(session: &FillingSession, names: Names) -> [(&'static str, String); 3] {
