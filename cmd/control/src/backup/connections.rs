@@ -1,6 +1,7 @@
 //! The part of backups that has connections. They do not return with a restore, so it publishes their presence events
 //! and their wills. Otherwise their devices would count as online for ever.
 
+use super::Page;
 use crate::Answer;
 use crate::calls::entries::{client_of, owner_of};
 use crate::calls::walk::{self, PAGE_BYTES, PAGE_TIME, Part};
@@ -70,7 +71,7 @@ async fn saved(local: &Local, SessionReport { client, will, reported, .. }: Sess
 
 impl Call for ExportConnections {
     const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
-    type Answer = (Vec<BackupEntry>, Option<u32>);
+    type Answer = Page<u32>;
 
     async fn run(self, local: &Arc<Local>) -> Answer<Self::Answer> {
         let Self((part, at), tenant) = self;
@@ -99,7 +100,7 @@ pub(crate) async fn export_connections(
     peers: &Peers,
     (from, at): ConnectionOffset,
     only: Option<&str>,
-) -> Answer<(Vec<BackupEntry>, Option<ConnectionOffset>)> {
+) -> Answer<Page<ConnectionOffset>> {
     // A range without persistent sessions may have wills.
     let layout = walk::read_layout_from(peers, 0).await;
     let ranges = Vec::from_iter(layout.parts.range(from..).filter(|(part, _)| matches!(part, Part::Range { .. })));

@@ -1,6 +1,7 @@
 //! The part of backups that has delayed messages. They keep their dates, and those that are past are due at once, with
 //! what is left of their lifetime.
 
+use super::Page;
 use super::restore::import;
 use crate::Answer;
 use crate::calls::entries::client_of;
@@ -32,7 +33,7 @@ pub(crate) async fn export_delayed(
     peers: &Peers,
     from: DelayedOffset,
     only: Option<&str>,
-) -> Answer<(Vec<BackupEntry>, Option<DelayedOffset>)> {
+) -> Answer<Page<DelayedOffset>> {
     let (began, mut entries, mut bytes, mut next) = (std::time::Instant::now(), Vec::new(), 0, Some(from));
     while let Some((tenant, from)) = next.take_if(|_| bytes < PAGE_BYTES && began.elapsed() < PAGE_TIME) {
         let step =

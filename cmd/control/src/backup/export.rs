@@ -7,6 +7,7 @@
 //!
 //! A page is complete or fails, and can be asked for again.
 
+use super::Page;
 use super::connections::{ConnectionOffset, export_connections};
 use super::delayed::{DelayedOffset, export_delayed};
 use super::queues::{LogOffset, export_declarations, export_entries};
@@ -236,7 +237,7 @@ struct ExportSessions(Part, SessionOffset);
 
 impl Call for ExportSessions {
     const TIMEOUT: Duration = Duration::from_secs(10);
-    type Answer = (Vec<BackupEntry>, Option<SessionOffset>);
+    type Answer = Page<SessionOffset>;
 
     async fn run(self, local: &Arc<Local>) -> Answer<Self::Answer> {
         let (Self(part, SessionOffset { at, queue: mut begun, tenant, names_blobs, members_only }), mut entries) =
@@ -250,17 +251,15 @@ impl Call for ExportSessions {
             }
             for session in slice.items {
                 let at = session.slot.index;
+                let from_here = |queue| Some(SessionOffset { at, queue, ..SessionOffset::default() });
                 if entries.is_full() {
-                    return Ok((entries.all, Some(SessionOffset { at, queue: begun, ..SessionOffset::default() })));
+                    return Ok((entries.all, from_here(begun)));
                 }
                 if members_only && begun.is_none() && !session.subscriptions.iter().any(|(full, _)| is_shared(full)) {
                     continue;
                 }
                 if let Some(rest) = export_session(local, session, begun.take(), names_blobs, &mut entries).await? {
-                    return Ok((
-                        entries.all,
-                        Some(SessionOffset { at, queue: Some(rest), ..SessionOffset::default() }),
-                    ));
+                    return Ok((entries.all, from_here(Some(rest))));
                 }
             }
             from = slice.next;
@@ -305,13 +304,8 @@ async fn export_session(
             .filter(|&seconds| session.is_connected && seconds < u32::MAX);
         let left = session.expires_at.map(|at| at.since(local.clock.now()).as_secs() + 1);
         entries.push(BackupEntry::Session { client, expires_in_s: left.or(longest.map(u64::from)) }, name_bytes);
-        QueueOffset {
-            session: name.clone(),
-            generation: session.slot.generation,
-            from: 0,
-            place: 0,
-            left: session.queued,
-        }
+        let generation = session.slot.generation;
+        QueueOffset { session: name.clone(), generation, from: 0, place: 0, left: session.queued }
     });
     while offset.left > 0 {
         if entries.is_full() {
@@ -343,12 +337,10 @@ async fn export_session(
 }
 
 /// A node that has just come back may lack messages, and does not know. So a majority is asked.
-async fn export_retained(peers: &Peers, from: ExportRetained) -> Answer<(Vec<BackupEntry>, Option<ExportRetained>)> {
+async fn export_retained(peers: &Peers, from: ExportRetained) -> Answer<Page<ExportRetained>> {
     let retain_nodes = retain_nodes(peers)?;
-    let asked: Vec<_> = retain_nodes[..=retain_nodes.len() / 2]
-        .iter()
-        .map(|retain_node| peers.call(retain_node, from.clone()))
-        .collect();
+    let majority = &retain_nodes[..=retain_nodes.len() / 2];
+    let asked = majority.iter().map(|retain_node| peers.call(retain_node, from.clone()));
     let pages = join_all(asked).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let next = pages.iter().filter_map(|(_, next)| next.clone()).min();
     let mut all: Vec<_> = pages.into_iter().flat_map(|(page, _)| page).collect();
@@ -364,18 +356,16 @@ async fn export_sessions(
     offset: SessionOffset,
     only: Option<&str>,
     (names_blobs, members_only): (bool, bool),
-) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
+) -> Answer<Page<Position>> {
     let layout = walk::read_layout(peers).await;
     // Without replicas, a silent node has sessions that no other has.
     if let Some(silent) = layout.unanswered.first().filter(|_| layout.hosts.is_empty()) {
         return Err(Problem::unavailable(&silent.reason));
     }
+    let start_of = |part| Position::Sessions(part, SessionOffset::default());
     // The range has become empty.
     if let Some(gone) = offset.queue.clone().filter(|_| !layout.parts.contains_key(&from)) {
-        return Ok((
-            vec![BackupEntry::Ended { session: gone.session }],
-            Some(Position::Sessions(from, SessionOffset::default())),
-        ));
+        return Ok((vec![BackupEntry::Ended { session: gone.session }], Some(start_of(from))));
     }
     let mut parts = layout.parts.range(from..);
     let Some((&part, member)) = parts.next() else {
@@ -385,29 +375,18 @@ async fn export_sessions(
     let export =
         ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), names_blobs, members_only, ..offset });
     let (entries, rest) = peers.call(member.as_ref().ok_or_else(walk::no_leader)?, export).await?;
-    let next =
-        rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
-    Ok((entries, next.map(|(part, offset)| Position::Sessions(part, offset))))
+    let next_part = parts.next().map(|(&part, _)| start_of(part));
+    Ok((entries, rest.map(|offset| Position::Sessions(part, offset)).or(next_part)))
 }
 
 /// A page of the records below `prefix`, and the key of the next.
-fn export_records(
-    directory: &Directory,
-    prefix: &str,
-    from: &str,
-    is_wanted: fn(&str) -> bool,
-) -> (Vec<BackupEntry>, Option<String>) {
+fn export_records(directory: &Directory, prefix: &str, from: &str, is_wanted: fn(&str) -> bool) -> Page<String> {
     let (records, next) = directory.read(prefix, from, directory::page);
     (records.into_iter().filter(|record| is_wanted(record.key())).map(entry).collect(), next)
 }
 
 /// A page of the settings of one tenant, or of all plans and tenants.
-fn export_settings(
-    directory: &Directory,
-    from: &str,
-    only: Option<&str>,
-    is_wanted: fn(&str) -> bool,
-) -> (Vec<BackupEntry>, Option<String>) {
+fn export_settings(directory: &Directory, from: &str, only: Option<&str>, is_wanted: fn(&str) -> bool) -> Page<String> {
     if only.is_some() || from >= SETTINGS {
         return export_records(directory, &below(SETTINGS, only), from, is_wanted);
     }
@@ -420,7 +399,7 @@ fn below(prefix: &str, tenant: Option<&str>) -> String {
 }
 
 /// A page of users, rules and usage, and the key of the next.
-async fn export_accounts(store: &RecordStore, from: &str, only: Option<&str>) -> (Vec<BackupEntry>, Option<String>) {
+async fn export_accounts(store: &RecordStore, from: &str, only: Option<&str>) -> Page<String> {
     if from.is_empty() {
         store.peers.call_all(SaveUsage(only.map(str::to_owned))).await;
     }
@@ -431,13 +410,10 @@ async fn export_accounts(store: &RecordStore, from: &str, only: Option<&str>) ->
         if entries.is_full() {
             return (entries.all, Some(stored.key().to_owned()));
         }
-        if let Some(value) =
-            stored.value().filter(|_| !stored.is_deleted() && !matches!(stored.account(), Some(Key::Gone(_))))
-        {
-            entries.push(
-                BackupEntry::Record { key: usage::key_in_backup(&snapshot, stored), value, forget_at: None },
-                stored.bytes(),
-            );
+        let is_wanted = !stored.is_deleted() && !matches!(stored.account(), Some(Key::Gone(_)));
+        if let Some(value) = stored.value().filter(|_| is_wanted) {
+            let key = usage::key_in_backup(&snapshot, stored);
+            entries.push(BackupEntry::Record { key, value, forget_at: None }, stored.bytes());
         }
     }
     (entries.all, None)
@@ -499,32 +475,27 @@ async fn export(
     position: Position,
     only: Option<&str>,
     (names_blobs, sources_first, members_only): (bool, bool, bool),
-) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
+) -> Answer<Page<Position>> {
     let catalog = queues.catalog();
     let is_source = |key: &QueueKey| {
         let connector = catalog.get(key).and_then(|declared| declared.definition.connector());
         sources_first && connector.is_some_and(|connector| connector.kind == ConnectorKind::Local)
     };
+    let Queues { peers, store, .. } = queues;
+    let directory = &store.directory;
     Ok(match position {
         Position::Tenants(from) => {
-            let (entries, rest) = export_settings(&queues.store.directory, &from, only, |key| !is_quota(key));
-            (entries, rest.map(Position::Tenants))
+            placed(export_settings(directory, &from, only, |key| !is_quota(key)), Position::Tenants)
         }
-        Position::Connections(from) => {
-            let (entries, rest) = export_connections(&queues.peers, from, only).await?;
-            (entries, rest.map(Position::Connections))
-        }
+        Position::Connections(from) => placed(export_connections(peers, from, only).await?, Position::Connections),
         Position::Sessions(part, offset) => {
-            export_sessions(&queues.peers, part, offset, only, (names_blobs, members_only)).await?
+            export_sessions(peers, part, offset, only, (names_blobs, members_only)).await?
         }
         Position::Retained(export) => {
-            let (entries, rest) = export_retained(&queues.peers, export).await?;
+            let (entries, rest) = export_retained(peers, export).await?;
             (entries, rest.filter(|rest| only.is_none_or(|only| only == rest.tenant)).map(Position::Retained))
         }
-        Position::Queues(from) => {
-            let (entries, rest) = export_declarations(queues, &from, only);
-            (entries, rest.map(Position::Queues))
-        }
+        Position::Queues(from) => placed(export_declarations(queues, &from, only), Position::Queues),
         Position::LocalEntries(offset) => {
             let (entries, rest) = export_entries(queues, offset, only, &is_source).await?;
             (entries, rest.map(|rest| Position::LocalEntries(Some(rest))))
@@ -533,25 +504,18 @@ async fn export(
             let (entries, rest) = export_entries(queues, offset, only, &|key| !is_source(key)).await?;
             (entries, rest.map(|rest| Position::QueueEntries(Some(rest))))
         }
-        Position::Quotas(from) => {
-            let (entries, rest) = export_settings(&queues.store.directory, &from, only, is_quota);
-            (entries, rest.map(Position::Quotas))
-        }
-        Position::Accounts(from) => {
-            let (entries, rest) = export_accounts(&queues.store, &from, only).await;
-            (entries, rest.map(Position::Accounts))
-        }
+        Position::Quotas(from) => placed(export_settings(directory, &from, only, is_quota), Position::Quotas),
+        Position::Accounts(from) => placed(export_accounts(store, &from, only).await, Position::Accounts),
         Position::Bans(from) => {
-            let (entries, rest) = export_records(&queues.store.directory, &below(bans::RECORDS, only), &from, |_| true);
-            (entries, rest.map(Position::Bans))
+            placed(export_records(directory, &below(bans::RECORDS, only), &from, |_| true), Position::Bans)
         }
-        Position::Delayed(from) => {
-            let (entries, rest) = export_delayed(&queues.peers, from, only).await?;
-            (entries, rest.map(Position::Delayed))
-        }
+        Position::Delayed(from) => placed(export_delayed(peers, from, only).await?, Position::Delayed),
         // All on one page, because a restore that began without a key cannot go on once one exists.
-        Position::Keys => {
-            (queues.store.directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None)
-        }
+        Position::Keys => (directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None),
     })
+}
+
+/// Turns the position within one part into a position in the whole backup.
+fn placed<P>((entries, rest): Page<P>, part: fn(P) -> Position) -> Page<Position> {
+    (entries, rest.map(part))
 }

@@ -13,3 +13,6 @@ mod queues;
 pub mod restore;
 pub(crate) mod rounds;
 pub(crate) mod waivers;
+
+/// The entries of a page, and the position at which their part of the backup goes on.
+type Page<P> = (Vec<bifro_api_types::backup::BackupEntry>, Option<P>);

@@ -5,6 +5,7 @@
 //! The backlog of a partition is read before its dead letters, because entries move that way. A replay moves them back.
 //! So if dead letters have left meanwhile, the new ends of both logs are read too.
 
+use super::Page;
 use crate::Answer;
 use crate::queues::catalog::{BY_API, RECORDS, definition_in, without_secrets};
 use crate::queues::operations::connectors;
@@ -65,11 +66,7 @@ const fn letters_gone(status: &Status) -> u64 {
 }
 
 /// A page of what the API has declared, without secrets, and the queue at which the next page begins.
-pub(crate) fn export_declarations(
-    queues: &Queues,
-    from: &QueueKey,
-    only: Option<&str>,
-) -> (Vec<BackupEntry>, Option<QueueKey>) {
+pub(crate) fn export_declarations(queues: &Queues, from: &QueueKey, only: Option<&str>) -> Page<QueueKey> {
     let catalog = queues.catalog();
     let keys =
         catalog.queues.range(from..).map(|(key, _)| key).filter(|key| only.is_none_or(|only| key.tenant == only));
@@ -108,7 +105,7 @@ pub(crate) async fn export_entries(
     offset: Option<LogOffset>,
     only: Option<&str>,
     is_chosen: Choice<'_>,
-) -> Answer<(Vec<BackupEntry>, Option<LogOffset>)> {
+) -> Answer<Page<LogOffset>> {
     if let Some(log) = offset.clone().filter(|log| log.from.messages < log.end.messages)
         && let Some(batch) = read(&queues.peers, &log.partition, log.kind, log.from).await?
     {

@@ -61,10 +61,8 @@ pub async fn begin_restore(queues: Arc<Queues>, who: Principal, scope: RestoreSc
 
 pub async fn restore(restorer: Arc<Restorer>, _: Principal, page: RestoredPage) -> Answer<Changed> {
     if !(FORMAT..=LATE_FORMAT).contains(&page.format) {
-        return Err(Problem::invalid(
-            "format",
-            format!("this release reads formats up to {LATE_FORMAT}: restore into a newer one"),
-        ));
+        let detail = format!("this release reads formats up to {LATE_FORMAT}: restore into a newer one");
+        return Err(Problem::invalid("format", detail));
     }
     pause_for_restore(&restorer.queues.store, concerned_connectors(&restorer.queues, &page.entries)).await?;
     let tenants = page.entries.iter().filter_map(BackupEntry::tenant).map(str::to_owned).collect();
@@ -87,17 +85,10 @@ async fn restoring(
             let mut rebuilt = Vec::new();
             for queued in messages {
                 check_ids(&queued.subscription_ids)?;
-                let (message, subscription_ids) =
-                    (blobs.rebuild(local, &session.tenant, queued).await?, queued.subscription_ids[..].into());
+                let message = blobs.rebuild(local, &session.tenant, queued).await?;
+                let (subscription_ids, check_delivery) = (queued.subscription_ids[..].into(), queued.check);
                 let (qos, retain) = (message.view().qos, message.view().retain);
-                rebuilt.push(InboxMessage {
-                    seq: None,
-                    message,
-                    qos,
-                    retain,
-                    subscription_ids,
-                    check_delivery: queued.check,
-                });
+                rebuilt.push(InboxMessage { seq: None, message, qos, retain, subscription_ids, check_delivery });
             }
             (session.clone(), SessionOp::Append(*place, rebuilt))
         }
@@ -110,9 +101,7 @@ async fn restoring(
         | BackupEntry::Queue(_)
         | BackupEntry::Delayed(_)
         | BackupEntry::Connection(_)
-        | BackupEntry::Record { .. } => {
-            return Ok(None);
-        }
+        | BackupEntry::Record { .. } => return Ok(None),
     }))
 }
 
@@ -161,9 +150,8 @@ impl Call for Import {
                     return Err(Problem { detail: about(&problem.detail), ..problem });
                 }
                 SessionOutcome::Connected => {
-                    return Err(Problem::unavailable(about(
-                        "its client has connected; keep clients away during a restore",
-                    )));
+                    let detail = about("its client has connected; keep clients away during a restore");
+                    return Err(Problem::unavailable(detail));
                 }
                 // If it is missing, it has expired since the page before.
                 _ => applied.push(at),
