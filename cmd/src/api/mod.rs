@@ -33,10 +33,7 @@ pub(crate) struct Api {
 
 impl Api {
     pub(crate) fn new(control: Arc<Control>) -> Arc<Self> {
-        Arc::new(Self {
-            audit: audit::Audit::new(control.local.data_dir.as_deref()),
-            turns: Default::default(),
-            control,
-        })
+        let audit = audit::Audit::new(control.local.data_dir.as_deref());
+        Arc::new(Self { control, audit, turns: Default::default() })
     }
 }

@@ -4,12 +4,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bifro_api_types::Problem;
 
-pub(crate) fn status(problem: &Problem) -> StatusCode {
-    StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
-}
-
 pub(crate) fn response(problem: Problem) -> Response {
-    let status = status(&problem);
+    let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response =
         (status, [(header::CONTENT_TYPE, "application/problem+json")], axum::Json(&problem)).into_response();
     if status == StatusCode::UNAUTHORIZED {

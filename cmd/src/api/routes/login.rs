@@ -11,7 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifro_access::directory::keys::StoredKey;
 use bifro_api_types::Problem;
 use bifro_api_types::keys::{Login, Principal, route};
-use bifro_api_types::request::{Nothing, Query};
+use bifro_api_types::request::Nothing;
 use bifro_control::Answer;
 use bifro_control::keys::ApiKeys;
 use bifro_control::keys::identity_provider::Oidc;
@@ -33,31 +33,21 @@ fn set_cookie(pair: &str, lifetime: Duration, request: &HeaderMap) -> (HeaderNam
     (header::SET_COOKIE, format!("{pair}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"))
 }
 
-async fn sign_in(
-    keys: Arc<ApiKeys>,
-    who: Principal,
-    _: Query<Nothing>,
-    Http { headers, .. }: Http,
-) -> Answer<Response> {
+async fn sign_in(keys: Arc<ApiKeys>, who: Principal, _: Nothing, http: Http) -> Answer<Response> {
     // A cookie must not renew itself.
-    let (id, key) = who.id.zip(presented(&headers)).ok_or_else(|| Problem::forbidden("signing in takes a key"))?;
+    let (id, key) = who.id.zip(presented(&http.headers)).ok_or_else(|| Problem::forbidden("signing in takes a key"))?;
     let random = generate::<[u8; 32]>(&SystemRandom::new())
         .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
     let lifetime = keys.oidc.as_ref().filter(|_| StoredKey::is_login(&id)).map_or(LIFETIME, Oidc::lifetime);
     let (token, expires_at) = (URL_SAFE_NO_PAD.encode(random.expose()), clock::now().after(lifetime));
-    let cookie = set_cookie(&cookie::seal(&id, &key, &token, expires_at), lifetime, &headers);
+    let cookie = set_cookie(&cookie::seal(&id, &key, &token, expires_at), lifetime, &http.headers);
     Ok(([cookie], Json(Login { token: Some(token), expires_at })).into_response())
 }
 
-async fn sign_out(
-    store: Arc<RecordStore>,
-    who: Principal,
-    _: Query<Nothing>,
-    Http { headers, .. }: Http,
-) -> Answer<Response> {
+async fn sign_out(store: Arc<RecordStore>, who: Principal, _: Nothing, http: Http) -> Answer<Response> {
     if let Some(id) = who.id.filter(|id| StoredKey::is_login(id)) {
         replication::write(&store, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?;
     }
-    let cookie = cookie::emptied(&headers).map(|pair| set_cookie(&pair, Duration::ZERO, &headers));
+    let cookie = cookie::emptied(&http.headers).map(|pair| set_cookie(&pair, Duration::ZERO, &http.headers));
     Ok((AppendHeaders(cookie), Json(Login { token: None, expires_at: clock::now() })).into_response())
 }

@@ -15,9 +15,8 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query, Request as _};
 use bifro_api_types::{Access, Endpoint, OPENAPI, PREFIX, Problem};
 use bifro_control::keys::Permissions;
-use bifro_control::{Answer, Part};
-
 use bifro_control::queues::{Arrival, Queues};
+use bifro_control::{Answer, Part};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use std::sync::Arc;
@@ -109,14 +108,14 @@ fn json(body: serde_json::Result<Vec<u8>>) -> Answer<Response> {
 }
 
 /// Serves a route with a handler that makes the response itself: a stream, or an answer with a cookie.
-fn serve_raw<E: Endpoint, P: Part, H, F>(_: E, handler: H) -> Route
+fn serve_raw<E, P: Part, I: 'static, F>(_: E, handler: fn(Arc<P>, Principal, I, Http) -> F) -> Route
 where
-    H: Fn(Arc<P>, Principal, E::Request, Http) -> F + Send + Sync + 'static,
+    E: Endpoint<Request: Shape<Input = I>>,
     F: Future<Output = Answer<Response>> + Send + 'static,
 {
     let handler: Arc<Handler> = Arc::new(move |who, query, body, http| {
-        let request = E::Request::decode(query, body)?;
-        Ok(Box::pin(handler(P::of(&http.api.control), who.clone(), request, http.clone())))
+        let input = E::Request::decode(query, body)?.input();
+        Ok(Box::pin(handler(P::of(&http.api.control), who.clone(), input, http.clone())))
     });
     route(E::METHOD, E::PATH, E::ACCESS, handler)
 }
@@ -156,10 +155,8 @@ pub(crate) fn router<S>(api: Arc<Api>) -> Router<S> {
 }
 
 async fn no_route(uri: Uri) -> Response {
-    problem::response(Problem::not_found(format!(
-        "there is no route {:?}: {PREFIX}/openapi.json describes all",
-        uri.path()
-    )))
+    let detail = format!("there is no route {:?}: {PREFIX}/openapi.json describes all", uri.path());
+    problem::response(Problem::not_found(detail))
 }
 
 async fn no_method(method: Method) -> Response {

@@ -6,13 +6,12 @@ use axum::body::{Body, Bytes};
 use axum::response::{IntoResponse, Response};
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
-use bifro_api_types::request::{Nothing, Query};
+use bifro_api_types::request::Nothing;
 use bifro_api_types::streams::{PresenceQuery, TailQuery, TraceQuery, route};
-use bifro_control::Answer;
 use bifro_control::cluster::status::{INTERVAL, status};
-use bifro_control::history::History;
-use bifro_control::keys::{ApiKeys, Permissions};
+use bifro_control::keys::Permissions;
 use bifro_control::streams::{Reader, Spec, Streams};
+use bifro_control::{Answer, Control};
 use bifro_events::selection::ANY_TOPIC;
 use bifro_mqtt::topic::check_filter;
 use futures_util::{StreamExt, stream};
@@ -31,31 +30,18 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn stream_presence(
-    streams: Arc<Streams>,
-    who: Principal,
-    Query(query): Query<PresenceQuery>,
-    http: Http,
-) -> Answer<Response> {
+async fn stream_presence(streams: Arc<Streams>, who: Principal, query: PresenceQuery, http: Http) -> Answer<Response> {
     respond(&streams, Spec::Presence { tenant: who.scope(query.tenant)? }, who, http).await
 }
 
-async fn stream_trace(
-    streams: Arc<Streams>,
-    who: Principal,
-    Query(TraceQuery { tenant, client_id }): Query<TraceQuery>,
-    http: Http,
-) -> Answer<Response> {
+async fn stream_trace(streams: Arc<Streams>, who: Principal, query: TraceQuery, http: Http) -> Answer<Response> {
+    let TraceQuery { tenant, client_id } = query;
     let spec = Spec::Trace { tenant: who.scope(tenant)?, client_id, with_unauthenticated: who.tenant.is_none() };
     respond(&streams, spec, who, http).await
 }
 
-async fn stream_tail(
-    streams: Arc<Streams>,
-    who: Principal,
-    Query(TailQuery { tenant, filter }): Query<TailQuery>,
-    http: Http,
-) -> Answer<Response> {
+async fn stream_tail(streams: Arc<Streams>, who: Principal, query: TailQuery, http: Http) -> Answer<Response> {
+    let TailQuery { tenant, filter } = query;
     check_filter(&filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()))?;
     respond(&streams, Spec::Tail { tenant: who.tenant(tenant)?, filter }, who, http).await
 }
@@ -76,9 +62,7 @@ async fn respond(streams: &Arc<Streams>, spec: Spec, who: Principal, http: Http)
 
 /// An open stream, which counts against the limits of streams.
 struct Watcher {
-    streams: Arc<Streams>,
-    history: Arc<History>,
-    api_keys: Arc<ApiKeys>,
+    control: Arc<Control>,
     who: Principal,
     connection: Arc<Connection>,
     pause: Duration,
@@ -88,21 +72,21 @@ impl Watcher {
     async fn next_event(mut self) -> Option<(Result<String, !>, Self)> {
         self.connection.keep_streaming();
         tokio::time::sleep(std::mem::replace(&mut self.pause, INTERVAL)).await;
-        let json = serde_json::to_string(&status(&self.history, &self.who).await).expect("a status is JSON");
-        self.api_keys.still_admits(&self.who).then(|| (Ok(format!("event: status\ndata: {json}\n\n")), self))
+        let json = serde_json::to_string(&status(&self.control.history, &self.who).await).expect("a status is JSON");
+        self.control.api_keys.still_admits(&self.who).then(|| (Ok(format!("event: status\ndata: {json}\n\n")), self))
     }
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.streams.release_reader(&self.who);
+        self.control.streams.release_reader(&self.who);
     }
 }
 
-async fn stream_status(streams: Arc<Streams>, who: Principal, _: Query<Nothing>, http: Http) -> Answer<Response> {
+async fn stream_status(streams: Arc<Streams>, who: Principal, _: Nothing, http: Http) -> Answer<Response> {
     streams.admit_reader(&who)?;
-    let (history, api_keys) = (http.api.control.history.clone(), http.api.control.api_keys.clone());
-    let watcher = Watcher { streams, history, api_keys, who, connection: http.connection, pause: Duration::ZERO };
+    let control = http.api.control.clone();
+    let watcher = Watcher { control, who, connection: http.connection, pause: Duration::ZERO };
     let events = stream::unfold(watcher, Watcher::next_event);
     Ok((EVENT_STREAM_HEADERS, Body::from_stream(events)).into_response())
 }

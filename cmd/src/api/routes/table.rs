@@ -6,7 +6,6 @@ use axum::response::{IntoResponse, Response};
 use bifro_api_types as api;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::NewRequest;
-use bifro_api_types::request::{Body, Query};
 use bifro_api_types::usage::UsageQuery;
 use bifro_control::Answer;
 use bifro_control::backup::{export, restore};
@@ -155,14 +154,14 @@ fn of_cluster() -> Vec<Route> {
 }
 
 /// Waiting requests have a limit of their own, so they take no turn from other routes.
-async fn send_request(peers: Arc<Peers>, who: Principal, Body(new): Body<NewRequest>, http: Http) -> Answer<Response> {
+async fn send_request(peers: Arc<Peers>, who: Principal, new: NewRequest, http: Http) -> Answer<Response> {
     let Http { api, connection, .. } = &http;
     let admit =
         |tenant: &_, bytes, timeout| api.turns.await_reply(connection, &api.control.local, tenant, bytes, timeout);
     json(serde_json::to_vec(&request::send_request(&peers, &api.control.api_keys, &who, new, &admit).await?))
 }
 
-async fn export_usage(store: Arc<RecordStore>, who: Principal, query: Query<UsageQuery>, _: Http) -> Answer<Response> {
-    let table = usage_report::export_usage(store, who, query.0).await?;
+async fn export_usage(store: Arc<RecordStore>, who: Principal, query: UsageQuery, _: Http) -> Answer<Response> {
+    let table = usage_report::export_usage(store, who, query).await?;
     Ok(([(header::CONTENT_TYPE, "text/csv; charset=utf-8")], table).into_response())
 }
