@@ -24,7 +24,7 @@ pub const BEHIND: u64 = 256;
 pub const STRAGGLING: Duration = Duration::from_millis(500);
 
 /// What `GET /ranges` answers.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RangesPage {
     /// All ranges of which some node that answered has a replica.

@@ -247,7 +247,7 @@ impl Control {
         Box::pin(async move {
             spawn(rights::rehash::replace_weak_hashes(self.store.clone(), process.auth.weak_logins()));
             process.auth.screen_tenants(Box::new(UnknownTenants::new(self.store.clone())));
-            self.local.start(process);
+            self.local.process.set(process).expect("a node starts once");
             if let Some(webhooks) = &self.webhooks {
                 authorization::start(webhooks).await;
                 webhooks.start(&self.streams);

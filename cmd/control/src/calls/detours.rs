@@ -65,9 +65,8 @@ impl Call for Unreached {
 
 /// The pairs of nodes that both answer this one, but not each other.
 pub(crate) async fn apart(peers: &Peers) -> Vec<(String, String)> {
-    let members = peers.members().0.into_iter();
-    let asked = members.map(|member| async move { Some((member.id.0, peers.call(&member, Unreached {}).await.ok()?)) });
-    let answers: HashMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
+    let answers = peers.call_all(Unreached {}).await.answers;
+    let answers: HashMap<_, _> = answers.into_iter().map(|(member, unreached)| (member.id.0, unreached)).collect();
     let pairs =
         answers.iter().flat_map(|(&one, others)| others.iter().map(move |&other| (one.min(other), one.max(other))));
     let mut pairs =

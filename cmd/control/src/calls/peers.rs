@@ -46,12 +46,6 @@ pub struct Peers {
     eviction_grace: Duration,
 }
 
-impl std::fmt::Debug for Peers {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Peers").finish_non_exhaustive()
-    }
-}
-
 /// The advice for a node that holds up an upgrade.
 pub(crate) fn remedy(absent: NodeId) -> String {
     format!(" (if it will never return, run `bifroctl node remove {absent} --lost`)")

@@ -69,15 +69,6 @@ fn unknown(peer: &Peer, status: &str) -> NodePage {
         address: peer.address.to_string(),
         status: status.to_owned(),
         health: "unknown".to_owned(),
-        state: None,
-        cause: None,
-        detail: None,
-        starts: 0,
-        shards: 0,
-        roles: Vec::new(),
-        draining: false,
-        zone: None,
-        host: None,
-        load: None,
+        ..NodePage::default()
     }
 }

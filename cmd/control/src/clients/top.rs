@@ -6,7 +6,7 @@ use crate::Answer;
 use crate::calls::{Call, Peers};
 use crate::keys::Permissions;
 use crate::local::Local;
-use bifro_access::turns::{FairTurns, Turn};
+use bifro_access::turns::FairTurns;
 use bifro_api_types::clients::{Measure, Rank, Ranked, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::check_limit;
@@ -35,13 +35,6 @@ pub(crate) struct Rankings {
 impl Rankings {
     pub(crate) fn new(local: &Arc<Local>) -> Self {
         Self { local: local.clone(), turns: FairTurns::capped(RANKINGS_MAX) }
-    }
-
-    async fn begin(&self, tenant: Option<&str>) -> Answer<Turn> {
-        let busy = |_| Problem::unavailable(format!("a node makes {RANKINGS_MAX} rankings at once: try again"));
-        tokio::time::timeout(TURN_WAIT_MAX / 2, self.turns.take(&tenant.unwrap_or_default().into(), 1))
-            .await
-            .map_err(busy)
     }
 }
 
@@ -78,7 +71,9 @@ impl Call for Rank {
     type Answer = Vec<Ranked>;
 
     async fn run(self, rankings: &Arc<Rankings>) -> Answer<Vec<Ranked>> {
-        let _turn = rankings.begin(self.tenant.as_deref()).await?;
+        let busy = |_| Problem::unavailable(format!("a node makes {RANKINGS_MAX} rankings at once: try again"));
+        let tenant = self.tenant.as_deref().unwrap_or_default().into();
+        let _turn = tokio::time::timeout(TURN_WAIT_MAX / 2, rankings.turns.take(&tenant, 1)).await.map_err(busy)?;
         let (by, limit) = (self.by.unwrap_or_default(), check_limit(self.limit)?);
         let scan = selector::scan(&Selector { tenant: self.tenant, ..Selector::default() }, 0, SLICE_WORK, false);
         let (mut before, mut seconds, began) = (HashMap::new(), 1.0, Instant::now());

@@ -10,7 +10,6 @@ use super::Maintenance;
 use crate::Answer;
 use crate::calls::{Call, Peers};
 use crate::cells::Phase;
-use crate::local::tasks::join_all;
 use bifro_access::lock;
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
@@ -91,30 +90,27 @@ impl Intend {
 }
 
 /// What the live nodes say of their intents.
-pub(super) struct Leaving(Vec<(NodeId, Answer<Option<Intent>>)>);
+pub(super) struct Leaving(Vec<(NodeId, Option<Intent>)>);
 
 impl Leaving {
     pub(super) async fn ask(peers: &Peers) -> Self {
-        let mut asked = Vec::new();
-        for member in peers.members_in_any_state().0 {
-            asked.push(async move { (member.id, peers.call(&member, Intend::Read).await) });
-        }
-        Self(join_all(asked).await)
+        let asked = peers.call_among(peers.members_in_any_state(), |_| Some(Intend::Read)).await;
+        Self(asked.answers.into_iter().map(|(member, intent)| (member.id, intent)).collect())
     }
 
     /// Whether a node can be relied on.
     pub(super) fn stays(&self, id: NodeId) -> bool {
-        self.0.contains(&(id, Ok(None)))
+        self.0.contains(&(id, None))
     }
 
     /// The nodes with any intent.
     pub(super) fn announced(&self) -> Vec<String> {
-        self.0.iter().filter(|(_, answer)| matches!(answer, Ok(Some(_)))).map(|(id, _)| id.to_string()).collect()
+        self.0.iter().filter(|(_, intent)| intent.is_some()).map(|(id, _)| id.to_string()).collect()
     }
 
     /// The nodes that are stopping, or are reserved for that.
     pub(super) fn stopping(&self) -> impl Iterator<Item = NodeId> {
-        self.0.iter().filter(|(_, answer)| matches!(answer, Ok(Some(Intent::Stop)))).map(|(id, _)| *id)
+        self.0.iter().filter(|(_, intent)| *intent == Some(Intent::Stop)).map(|(id, _)| *id)
     }
 }
 

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The replica reports of the nodes that answered.
 #[derive(Default)]
 pub(super) struct Reports {
@@ -47,16 +48,7 @@ pub async fn list_ranges(history: Arc<History>, _: Principal, _: Nothing) -> Ans
 pub(super) async fn reported(peers: &Peers) -> RangesPage {
     let Reports { replicas, silent } = gather(peers).await;
     let (ranges, silent) = (pages(replicas), silent.iter().map(ToString::to_string).collect());
-    RangesPage {
-        ranges,
-        silent,
-        leaderless: None,
-        survives: None,
-        moving: None,
-        leaving: Vec::new(),
-        apart: Vec::new(),
-        upgrade: None,
-    }
+    RangesPage { ranges, silent, ..RangesPage::default() }
 }
 
 /// Asks every node of the cluster, or this one alone.
@@ -184,14 +176,10 @@ pub(super) fn named(range: &str) -> Answer<RangeId> {
     range.parse().map_err(|_| Problem::malformed(wrong))
 }
 
-pub async fn lead_range(peers: Arc<Peers>, _: Principal, Leadership { range, node }: Leadership) -> Answer<Done> {
-    Ok(Done { detail: transfer_leadership(&peers, &range, &node).await? })
-}
-
 /// Makes another voter the leader of a range.
-async fn transfer_leadership(peers: &Peers, range: &str, node: &str) -> Answer<String> {
-    let range = named(range)?;
-    let (_, to, status) = find(&peers.local.state.cluster, node)?;
+pub async fn lead_range(peers: Arc<Peers>, _: Principal, Leadership { range, node }: Leadership) -> Answer<Done> {
+    let (peers, range) = (&*peers, named(&range)?);
+    let (_, to, status) = find(&peers.local.state.cluster, &node)?;
     if !status.is_none_or(Status::is_present) {
         return Err(Problem::conflict(format!("{to} is not running, so it cannot lead {range}")));
     }
@@ -199,13 +187,13 @@ async fn transfer_leadership(peers: &Peers, range: &str, node: &str) -> Answer<S
     // The target gets the command even if it leads already, so that it keeps the leadership.
     send_command(peers, to, RangeCommand::Lead(range, to)).await?;
     if leader == to {
-        return Ok(format!("{range} is led by {to} already, until a node joins or leaves"));
+        return Ok(Done { detail: format!("{range} is led by {to} already, until a node joins or leaves") });
     }
     send_command(peers, leader, RangeCommand::Lead(range, to)).await?;
     let start = tokio::time::Instant::now();
     while start.elapsed() < TRANSFER_TIMEOUT {
         if leader_of(peers, range).await == Ok(to) {
-            return Ok(format!("{range} is led by {to}, until a node joins or leaves"));
+            return Ok(Done { detail: format!("{range} is led by {to}, until a node joins or leaves") });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

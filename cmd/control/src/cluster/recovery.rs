@@ -48,21 +48,17 @@ enum Obstacle {
     NoHost,
 }
 
+/// Recovers one range, or all that need it.
 pub async fn recover_range(peers: Arc<Peers>, _: Principal, asked: ranges::Recovery) -> Answer<Done> {
     if !asked.accept_loss {
         let detail = "data that only the lost replicas had will be lost: set this to true";
         return Err(Problem::invalid("accept_loss", detail));
     }
-    Ok(Done { detail: recover(&peers, &asked.range).await? })
-}
-
-/// Recovers one range, or all that need it.
-async fn recover(peers: &Peers, range: &str) -> Answer<String> {
     let state = &peers.local.state;
-    let wanted = if range == ALL { None } else { Some(named(range)?) };
+    let wanted = if asked.range == ALL { None } else { Some(named(&asked.range)?) };
     let alone = || Problem::conflict("this node is alone: its ranges have no other replicas".to_owned());
     let handle = state.cluster.handle().ok_or_else(alone)?;
-    let Reports { replicas, silent } = gather(peers).await;
+    let Reports { replicas, silent } = gather(&peers).await;
     if !silent.is_empty() {
         let nodes = listed(&silent);
         return Err(Problem::unavailable(format!(
@@ -71,14 +67,14 @@ async fn recover(peers: &Peers, range: &str) -> Answer<String> {
     }
     let recoveries = plan(wanted, replicas, &state.unled(), &handle.view.get())?;
     if recoveries.is_empty() {
-        return Ok("no range has lost its majority".to_owned());
+        return Ok(Done { detail: "no range has lost its majority".to_owned() });
     }
     for recovery in &recoveries {
         let Recovery { range, on, newest, .. } = *recovery;
-        send_command(peers, on, RangeCommand::Recover(range, newest)).await?;
+        send_command(&peers, on, RangeCommand::Recover(range, newest)).await?;
     }
-    until_served(peers, handle, &recoveries).await?;
-    Ok(recoveries.iter().map(describe).collect::<Vec<_>>().join("\n"))
+    until_served(&peers, handle, &recoveries).await?;
+    Ok(Done { detail: recoveries.iter().map(describe).collect::<Vec<_>>().join("\n") })
 }
 
 fn describe(recovery: &Recovery) -> String {

@@ -16,7 +16,6 @@ use bifro_access::lock;
 use std::sync::{Arc, Mutex};
 
 /// What a node remembers. All of it is bounded, and lost at a restart.
-#[derive(Debug)]
 pub struct History {
     pub(crate) local: Arc<Local>,
     pub(crate) peers: Arc<Peers>,
@@ -26,12 +25,8 @@ pub struct History {
 
 impl History {
     pub(crate) fn new(peers: &Arc<Peers>) -> Self {
-        Self {
-            local: peers.local.clone(),
-            peers: peers.clone(),
-            recording: Mutex::default(),
-            changes: Mutex::default(),
-        }
+        let local = peers.local.clone();
+        Self { local, peers: peers.clone(), recording: Mutex::default(), changes: Mutex::default() }
     }
 }
 

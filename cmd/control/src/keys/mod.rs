@@ -19,6 +19,7 @@ use bifro_core::config::AdminConfig;
 use bifro_core::ids::hex;
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_events::clock;
+use bifro_transport::files::read_text;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SystemRandom, generate};
 use std::collections::HashMap;
@@ -46,25 +47,21 @@ pub fn new_key(id_prefix: &str) -> Answer<(String, String)> {
     Ok(([id_prefix, id].concat(), format!("bfk_{id_prefix}{id}_{secret}")))
 }
 
-/// Reads a file with one secret.
-fn read_secret(setting: &'static str, file: &str) -> Result<String, LoadError> {
-    let text = bifro_transport::files::read_text(Path::new(file), 4_096)
-        .map_err(|fault| LoadError::setting(setting, format!("{file}: {}", fault.problem)))?;
-    let secret = text.trim();
-    if secret.len() < SECRET_CHARACTERS_MIN || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let problem = format!(
-            "{file} must hold one word of at least {SECRET_CHARACTERS_MIN} ASCII characters; `openssl rand -hex 32` makes one"
-        );
-        return Err(LoadError::setting(setting, problem));
-    }
-    Ok(secret.to_owned())
-}
-
 /// The hash of the key in `admin.key_file`, if there is one.
 fn file_key(config: &AdminConfig) -> Result<Option<String>, LoadError> {
-    (!config.key_file.is_empty())
-        .then(|| read_secret("admin.key_file", &config.key_file).map(|key| hash(&key)))
-        .transpose()
+    let file = &config.key_file;
+    if file.is_empty() {
+        return Ok(None);
+    }
+    let refuse = |problem| LoadError::setting("admin.key_file", problem);
+    let text = read_text(Path::new(file), 4_096).map_err(|fault| refuse(format!("{file}: {}", fault.problem)))?;
+    let secret = text.trim();
+    if secret.len() < SECRET_CHARACTERS_MIN || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(refuse(format!(
+            "{file} must hold one word of at least {SECRET_CHARACTERS_MIN} ASCII characters; `openssl rand -hex 32` makes one"
+        )));
+    }
+    Ok(Some(hash(secret)))
 }
 
 /// Keeps a request to what its key may see and do.
@@ -158,16 +155,8 @@ impl ApiKeys {
         self.store.directory.unexpired(&StoredKey::record(id), clock::now()).filter(|_| is_current)
     }
 
-    pub(crate) const fn has_file(&self) -> bool {
-        self.file.is_some()
-    }
-
     pub fn has_keys(&self) -> bool {
-        self.has_file() || self.store.directory.keys(|keys| keys.count > 0)
-    }
-
-    pub(crate) fn used_at(&self, id: &str) -> Option<Timestamp> {
-        lock(&self.used_at).get(id).copied()
+        self.file.is_some() || self.store.directory.keys(|keys| keys.count > 0)
     }
 
     fn is_suspended(&self, principal: &Principal) -> bool {

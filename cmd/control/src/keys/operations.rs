@@ -7,6 +7,7 @@ use crate::policies::was_deleted;
 use crate::records::{RecordStore, replication};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{Directory, Record};
+use bifro_access::lock;
 use bifro_api_types::keys::{CreatedKey, Key, KeyQuery, NewKey, Principal};
 use bifro_api_types::request::{Nothing, Paged};
 use bifro_api_types::{Changed, Page, Problem, Timestamp};
@@ -108,7 +109,7 @@ pub async fn revoke_key(api_keys: Arc<ApiKeys>, who: Principal, KeyQuery { id }:
     };
     let is_last_admin =
         key.is_cluster_admin() && api_keys.store.directory.keys(|keys| keys.cluster_admins == 1 && keys.count > 1);
-    if is_last_admin && !StoredKey::is_login(&id) && !api_keys.has_file() {
+    if is_last_admin && !StoredKey::is_login(&id) && api_keys.file.is_none() {
         return Err(Problem::conflict(
             "nobody could manage the remaining keys: add another admin first, or revoke them",
         ));
@@ -128,6 +129,6 @@ impl Call for LastUses {
     type Answer = Vec<Option<Timestamp>>;
 
     async fn run(self, api_keys: &Arc<ApiKeys>) -> Answer<Self::Answer> {
-        Ok(self.0.iter().map(|id| api_keys.used_at(id)).collect())
+        Ok(self.0.iter().map(|id| lock(&api_keys.used_at).get(id).copied()).collect())
     }
 }

@@ -63,7 +63,7 @@ pub struct Local {
     pub metrics: Arc<ApiMetrics>,
     pub(crate) reporter: Arc<Reporter>,
     started: Instant,
-    process: OnceLock<Process>,
+    pub(crate) process: OnceLock<Process>,
     webhook_runtime: OnceLock<Handle>,
 }
 
@@ -91,10 +91,6 @@ impl Local {
             registry,
             policies,
         }
-    }
-
-    pub(crate) fn start(&self, process: Process) {
-        self.process.set(process).expect("a node starts once");
     }
 
     pub(crate) fn node(&self) -> NodeId {

@@ -36,11 +36,8 @@ pub(crate) struct Shards {
 
 impl Shards {
     pub(crate) fn new(cell: ShardsCell, count: usize) -> Self {
-        Self {
-            cell,
-            scanning: (0..count).map(|_| tokio::sync::Mutex::new(())).collect(),
-            throttle: Throttle::default(),
-        }
+        let scanning = (0..count).map(|_| tokio::sync::Mutex::new(())).collect();
+        Self { cell, scanning, throttle: Throttle::default() }
     }
 
     /// Call it before each step of a list.

@@ -169,7 +169,7 @@ pub(crate) fn retain_nodes(peers: &Peers) -> Answer<Vec<Member>> {
 }
 
 /// Runs a call on the first of them that answers.
-async fn call_retain_node<C: Call>(peers: &Peers, call: C) -> Answer<C::Answer> {
+async fn call_retain_node(peers: &Peers, call: ReadRetained) -> Answer<(Vec<Retained>, Option<String>)> {
     let retain_nodes = retain_nodes(peers)?;
     let mut outcome = peers.call(&retain_nodes[0], call.clone()).await;
     for retain_node in &retain_nodes[1..] {

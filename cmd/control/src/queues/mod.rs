@@ -31,7 +31,6 @@ use crate::local::Local;
 use crate::local::tasks::spawn;
 use crate::records::accounts::Writers;
 use crate::records::{Follower, RecordStore, replication};
-
 pub use arrival::Arrival;
 use bifro_access::auth::LoadError;
 use bifro_access::directory::Record;
@@ -57,9 +56,7 @@ use catalog::Catalog;
 pub use catalog::QueueKey;
 use futures_util::{StreamExt, stream};
 use partitions::Led;
-
 pub(crate) use partitions::{PartitionKey, note_of, read};
-
 pub(crate) use restore::restore;
 use status::{Condition, Status};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -139,27 +136,25 @@ impl Follower for Queues {
 impl Queues {
     pub(crate) fn new(store: &Arc<RecordStore>, loaded: &Loaded) -> Result<Self, LoadError> {
         Self::check(loaded)?;
-        let (file, catalog, hooks, placement, declarers, readers, workers, conditions, statuses, wake) =
-            Default::default();
         let queues = Self {
             runs_connectors: loaded.config.roles.connector,
             local: store.local.clone(),
             peers: store.peers.clone(),
             store: store.clone(),
-            file,
-            catalog,
-            hooks,
-            placement,
+            file: Mutex::default(),
+            catalog: Mutex::default(),
+            hooks: tokio::sync::Mutex::default(),
+            placement: OnceLock::new(),
             pools: pools::Pools::default(),
             replays: Bookmarks::new(),
             restores: Bookmarks::new(),
             thaw: Mutex::default(),
-            declarers,
-            readers,
-            workers,
-            conditions,
-            statuses,
-            wake,
+            declarers: Writers::default(),
+            readers: readers::Readers::default(),
+            workers: workers::Workers::default(),
+            conditions: Mutex::default(),
+            statuses: Mutex::default(),
+            wake: Notify::new(),
         };
         queues.set_file(loaded);
         Ok(queues)
@@ -250,15 +245,6 @@ impl Queues {
             Led::read(self, QueueSelector::default()).await?;
         }
         Ok(keyed_hash(self.placement.get().expect("reading has set it").seed, &[b"connectors"]))
-    }
-
-    /// Runs a task on the threads of connectors.
-    pub(crate) async fn on_connector_thread<T: Send + 'static>(
-        &self,
-        task: impl Future<Output = T> + Send + 'static,
-    ) -> Answer<T> {
-        let outcome = self.readers.runtime(&self.local).spawn(task).await;
-        outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))
     }
 
     /// Tells the shards which queues there are, and for which tenants they publish presence events.

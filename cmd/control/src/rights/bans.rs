@@ -3,7 +3,7 @@
 use crate::Answer;
 use crate::clients::connections::check_text;
 use crate::keys::Permissions;
-use crate::messages::delayed::publishers::cancel_of_banned;
+use crate::messages::delayed::publishers::{self, Publishers};
 use crate::records::{RecordStore, replication};
 use bifro_access::directory::bans::{RECORDS, in_force, network};
 use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
@@ -86,7 +86,7 @@ pub async fn add_ban(store: Arc<RecordStore>, who: Principal, new: NewBan) -> An
     // It is remembered like a deletion, because it may have replaced a longer ban.
     let record = Record::new(key, &ban, until.map(|until| until.after(REMEMBERED_FOR))).by(who.tenant);
     let unanswered = replication::write(&store, vec![record.clone()]).await?;
-    let notice = cancel_of_banned(&store.peers, tenant.as_deref(), record).await;
+    let notice = publishers::cancel(&store.peers, tenant.as_deref(), Publishers::Banned(record)).await;
     Ok(Changed { notice, ..Changed::of(1, unanswered) })
 }
 

@@ -24,8 +24,7 @@ use crate::local::tasks::join_all;
 use bifro_access::lock;
 use bifro_broker::{AdminCommand, Observer, Observers};
 use bifro_core::timing::api::SHARD_TIMEOUT;
-use bifro_events::reports::Taps;
-use bifro_events::reports::event;
+use bifro_events::reports::{Taps, event};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -35,7 +34,6 @@ use tokio::sync::mpsc;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The streams of a node.
-#[derive(Debug)]
 pub struct Streams {
     local: Arc<Local>,
     peers: Arc<Peers>,

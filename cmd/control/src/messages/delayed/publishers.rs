@@ -127,7 +127,8 @@ async fn search(peers: &Arc<Peers>, only: Option<&str>, publishers: Publishers, 
     (tally.count > 0 || !tally.is_complete).then_some(tally)
 }
 
-async fn cancel(peers: &Arc<Peers>, only: Option<&str>, publishers: Publishers) -> Option<String> {
+/// Cancels messages in one tenant, or in all. Returns a notice for the operator.
+pub(crate) async fn cancel(peers: &Arc<Peers>, only: Option<&str>, publishers: Publishers) -> Option<String> {
     let tally = search(peers, only, publishers, true).await?;
     let rest = if tally.is_complete { "" } else { "; any others are cancelled later, or dropped when they are due" };
     Some(format!("delayed messages cancelled: {tally}{rest}"))
@@ -140,11 +141,6 @@ pub(crate) async fn cancel_of_users(peers: &Arc<Peers>, tenant: &str, users: BTr
     }
     let received_before_us = clock::now().after(CLOCKS_DIFFER_BY).0 * 1_000;
     cancel(peers, Some(tenant), Publishers::Ended { users, received_before_us }).await
-}
-
-/// The same for a new ban.
-pub(crate) async fn cancel_of_banned(peers: &Arc<Peers>, only: Option<&str>, ban: Record) -> Option<String> {
-    cancel(peers, only, Publishers::Banned(ban)).await
 }
 
 /// The notice for a new password. The old one may have been stolen.

@@ -248,7 +248,8 @@ impl Call for TryConnector {
                 is_sample_made_up,
             })
         };
-        queues.on_connector_thread(trial).await?.map(Some)
+        let outcome = queues.readers.runtime(&queues.local).spawn(trial).await;
+        outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))?.map(Some)
     }
 }
 
