@@ -47,10 +47,8 @@ pub(crate) fn start(mut act: impl FnMut(Request) + Send + 'static) -> io::Result
         let mut draining = false;
         for signal in signals.forever() {
             let Some(request) = request(signal, draining) else {
-                tracing::warn!(
-                    "{} is ignored; `bifroctl backup` saves the data",
-                    signal_name(signal).unwrap_or("a signal")
-                );
+                let name = signal_name(signal).unwrap_or("a signal");
+                tracing::warn!("{name} is ignored; `bifroctl backup` saves the data");
                 continue;
             };
             draining |= request == Request::Drain;

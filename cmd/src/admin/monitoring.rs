@@ -104,12 +104,8 @@ async fn foundedz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
     match context.state.readiness.phase() {
         Phase::Founding => {
             let seeds = context.state.seeds.as_deref().unwrap_or_default().join(", ");
-            (
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!(
-                    "waits for its cluster: all of the seeds {seeds} must be running, or one that has the cluster\n"
-                ),
-            )
+            let advice = format!("all of the seeds {seeds} must be running, or one that has the cluster");
+            (StatusCode::SERVICE_UNAVAILABLE, format!("waits for its cluster: {advice}\n"))
         }
         Phase::Starting | Phase::Ready | Phase::Draining => (StatusCode::OK, "founded\n".to_owned()),
     }

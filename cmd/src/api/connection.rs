@@ -58,14 +58,8 @@ impl Connection {
         let is_from_this_machine =
             peer.ip().to_canonical().is_loopback() || own.is_some_and(|own| own.ip() == peer.ip());
         let turn = Mutex::new((Instant::now() + REQUEST_DEADLINE, None));
-        Self {
-            peer,
-            is_from_this_machine,
-            is_admitted: false.into(),
-            is_stream: false.into(),
-            descriptor: OnceLock::new(),
-            turn,
-        }
+        let (is_admitted, is_stream, descriptor) = Default::default();
+        Self { peer, is_from_this_machine, is_admitted, is_stream, descriptor, turn }
     }
 
     /// Whether it counts against the limits of the API.
@@ -180,10 +174,8 @@ impl Turns {
         }
         let (tenant, counted) = (tenant.unwrap_or_default().into(), bytes.min(BODIES_BYTES_MAX) as u64);
         timeout(TURN_WAIT_MAX, self.body_bytes.take(&tenant, counted)).await.map(Some).map_err(|_| {
-            Problem::unavailable(format!(
-                "a node takes {} MiB of request bodies at once: try again",
-                BODIES_BYTES_MAX >> 20
-            ))
+            let most = BODIES_BYTES_MAX >> 20;
+            Problem::unavailable(format!("a node takes {most} MiB of request bodies at once: try again"))
         })
     }
 }

@@ -1,6 +1,5 @@
 //! What every request goes through, except those for probes, metrics and the dashboard's files.
 
-use super::connection::Turns;
 use super::credentials::{is_local, key_of};
 use super::dashboard::requests::change_of;
 use super::{Api, Connection, problem};
@@ -16,7 +15,6 @@ use bifro_access::turns::Turn;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{Access, PREFIX, Problem};
 use bifro_control::keys::{Permissions, without_key};
-use bifro_control::local::Local;
 use bifro_control::queues::Arrival;
 use bifro_control::records::freshness;
 use bifro_core::timing::api::REQUEST_DEADLINE;
@@ -91,7 +89,7 @@ async fn write(
 ) -> Response {
     let (parts, body) = request.into_parts();
     let (method, uri) = (parts.method.clone(), parts.uri.clone());
-    let (body, room, allowed) = match read_body(&api.control.local, &api.turns, &who, &parts, body).await {
+    let (body, room, allowed) = match read_body(&api, &who, &parts, body).await {
         Ok((body, room)) => (body, room, allowed),
         Err(problem) => (Bytes::new(), None, Err(problem)),
     };
@@ -160,23 +158,15 @@ async fn run(allowed: Result<(), Problem>, request: Request, next: Next) -> Resp
 }
 
 /// Returns the body, and its room among all bodies.
-async fn read_body(
-    local: &Local,
-    turns: &Turns,
-    who: &Principal,
-    parts: &Parts,
-    body: Body,
-) -> Result<(Bytes, Option<Turn>), Problem> {
+async fn read_body(api: &Api, who: &Principal, parts: &Parts, body: Body) -> Result<(Bytes, Option<Turn>), Problem> {
     let is_restore =
         parts.uri.path().strip_prefix(PREFIX) == Some("/restore") && who.require(Access::ClusterAdmin).is_ok();
     let most = if is_restore { RESTORED_BYTES_MAX } else { BODY_BYTES_MAX };
     let announced = body.size_hint().upper().map_or(most, |bytes| bytes.min(most as u64) as usize);
-    let room = turns
-        .reserve_body(announced, who.tenant.as_deref())
-        .await
-        .inspect_err(|_| local.metrics.requests_refused.add(1))?;
+    let room = api.turns.reserve_body(announced, who.tenant.as_deref()).await;
+    let room = room.inspect_err(|_| api.control.local.metrics.requests_refused.add(1))?;
     let Ok(Ok(bytes)) = tokio::time::timeout(REQUEST_DEADLINE, axum::body::to_bytes(body, most)).await else {
-        local.metrics.requests_too_large.add(1);
+        api.control.local.metrics.requests_too_large.add(1);
         let detail = format!("the body is incomplete, or larger than {} MiB: send less at once", most >> 20);
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
     };

@@ -44,12 +44,8 @@ fn respond(api: &Api, outcome: Result<Value, Problem>) -> Response {
 }
 
 fn take_turn(api: &Api) -> Result<(&Oidc, SemaphorePermit<'_>), Problem> {
-    let oidc = api
-        .control
-        .api_keys
-        .oidc
-        .as_ref()
-        .ok_or_else(|| Problem::not_found("this node has no [admin.oidc]: use an API key"))?;
+    let oidc = api.control.api_keys.oidc.as_ref();
+    let oidc = oidc.ok_or_else(|| Problem::not_found("this node has no [admin.oidc]: use an API key"))?;
     if api.control.local.state.readiness.is_starting() {
         return Err(Problem::unavailable("the node is starting: try again"));
     }

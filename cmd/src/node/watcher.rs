@@ -102,17 +102,8 @@ impl Watcher {
         let away = away(view, Instant::now() < self.met_at);
         let traffic = Arc::new(traffic(&view.records));
         let spread = self.zones.spread(Instant::now(), view, &traffic.places);
-        let nodes = Nodes {
-            me: view.me.id,
-            state,
-            others,
-            members,
-            away,
-            traffic,
-            spread,
-            grace: self.connection_grace,
-            levels: view.levels(),
-        };
+        let (grace, levels) = (self.connection_grace, view.levels());
+        let nodes = Nodes { me: view.me.id, state, others, members, away, traffic, spread, grace, levels };
         if self.newest.as_deref() != Some(&nodes) {
             self.newest = Some(Arc::new(nodes));
         }

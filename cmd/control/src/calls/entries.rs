@@ -10,8 +10,7 @@ use bifro_core::credentials::Credentials;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::ports::SubOptions;
 use bifro_events::message::qos;
-use bifro_events::selection::ANY_TOPIC;
-use bifro_events::selection::address_of;
+use bifro_events::selection::{ANY_TOPIC, address_of};
 use bifro_mqtt::topic::ParsedFilter;
 use std::num::NonZeroU32;
 
@@ -36,6 +35,8 @@ pub(crate) fn owner_of(client: &ClientInfo) -> Identity {
 }
 
 pub(crate) fn identity_of(client: &ClientInfo) -> Identity {
+    // With the digest in that note, one could test guesses of a password. Without it, a refresh ends the login.
+    let rules = client.rules.iter().filter(|rule| notes::read(rule, notes::DATABASE).is_none());
     Identity {
         tenant: client.tenant.to_string(),
         client_id: client.client_id.to_string(),
@@ -43,13 +44,7 @@ pub(crate) fn identity_of(client: &ClientInfo) -> Identity {
         protocol: client.version.into(),
         transport: client.transport.name().to_owned(),
         address: address_of(client).and_then(|address| address.parse().ok()),
-        // With the digest in that note, one could test guesses of a password. Without it, a refresh ends the login.
-        rules: client
-            .rules
-            .iter()
-            .filter(|rule| notes::read(rule, notes::DATABASE).is_none())
-            .map(permission)
-            .collect(),
+        rules: rules.map(permission).collect(),
     }
 }
 
@@ -98,10 +93,9 @@ pub(crate) fn subscription_of(subscribed: &Subscribed) -> Answer<Subscription> {
     let Subscribed { ref filter, qos: level, no_local, retain_as_published, subscription_id, check } = *subscribed;
     ParsedFilter::parse(filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()))?;
     check_ids(subscription_id.as_slice())?;
-    Ok((
-        filter.clone(),
-        SubOptions { qos: qos(level)?, no_local, retain_as_published, subscription_id, check_deliveries: check },
-    ))
+    let options =
+        SubOptions { qos: qos(level)?, no_local, retain_as_published, subscription_id, check_deliveries: check };
+    Ok((filter.clone(), options))
 }
 
 pub(crate) fn transport_named(name: &str) -> Transport {

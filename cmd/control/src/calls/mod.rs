@@ -288,10 +288,8 @@ impl Peers {
         let (name, json) = request.split_at(request.iter().position(|&byte| byte == b'\n').unwrap_or_default());
         let node = self.local.node();
         let Some(served) = str::from_utf8(name).ok().and_then(|name| self.find(name)) else {
-            return Err(Problem {
-                older_release: true,
-                ..Problem::unavailable(format!("{node} runs an older release"))
-            });
+            let problem = Problem::unavailable(format!("{node} runs an older release"));
+            return Err(Problem { older_release: true, ..problem });
         };
         if !served.is_served_early && self.local.state.readiness.is_starting() {
             return Err(Problem::unavailable(format!("{node} is starting")));

@@ -222,11 +222,7 @@ pub(crate) async fn page<T: Item, C: Call<Answer = Found<T>>>(
     missing.extend(layout.unanswered.iter().filter(|of| hides_items(of)).cloned());
     bifro_core::sort::by(&mut missing, |one, other| one.node.cmp(&other.node));
     missing.dedup_by(|one, other| one.node == other.node);
-    Ok(Page {
-        items,
-        next_cursor: next.map(|position| peers.local.cursors.write(name, &position)),
-        unanswered: missing,
-    })
+    Ok(Page { unanswered: missing, ..peers.local.cursors.page(name, items, next) })
 }
 
 fn find_node(peers: &Peers, name: &str) -> Answer<bifro_core::ids::NodeId> {

@@ -70,13 +70,11 @@ pub async fn show_client(peers: Arc<Peers>, who: Principal, query: ClientQuery) 
 
 /// Checks a text that may go into a packet or a record.
 pub(crate) fn check_text(field: &str, text: Option<&str>) -> Answer<()> {
-    match text {
-        Some(text) if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) => Err(Problem::invalid(
-            field,
-            format!("allowed are up to {TEXT_BYTES_MAX} bytes, without control characters"),
-        )),
-        _ => Ok(()),
+    if text.is_some_and(|text| text.len() > TEXT_BYTES_MAX || text.contains(char::is_control)) {
+        let detail = format!("allowed are up to {TEXT_BYTES_MAX} bytes, without control characters");
+        return Err(Problem::invalid(field, detail));
     }
+    Ok(())
 }
 
 pub async fn disconnect_clients(peers: Arc<Peers>, who: Principal, asked: Disconnect) -> Answer<Changed> {
@@ -127,10 +125,8 @@ fn full_window(local: &Local, client: &ClientInfo, Status { in_flight, window, .
     })
 }
 
-pub(crate) fn shown_client(
-    local: &Local,
-    ClientReport { client, status, traffic, unsent_bytes, .. }: ClientReport,
-) -> Client {
+pub(crate) fn shown_client(local: &Local, report: ClientReport) -> Client {
+    let ClientReport { client, status, traffic, unsent_bytes, .. } = report;
     Client {
         tenant: client.tenant.to_string(),
         client_id: client.client_id.to_string(),
@@ -184,10 +180,8 @@ impl Call for ListClients {
         let scan = selector::scan(&selector, step.from.at, step.limit, false);
         let slice = local.shards.clients(shard, scan, ClientAction::Report).await?;
         Ok(step.collect(slice, |report| {
-            (
-                report.slot.index,
-                selector::has_state(&selector, true, report.status.queued).then(|| shown_client(local, report)),
-            )
+            let is_wanted = selector::has_state(&selector, true, report.status.queued);
+            (report.slot.index, is_wanted.then(|| shown_client(local, report)))
         }))
     }
 }

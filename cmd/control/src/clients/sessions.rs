@@ -19,8 +19,7 @@ use bifro_core::ports::{InboxMessage, SubOptions};
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::message::{PREVIEW_BYTES, qos};
-use bifro_events::selection::ANY_TOPIC;
-use bifro_events::selection::address_of;
+use bifro_events::selection::{ANY_TOPIC, address_of};
 use bifro_mqtt::topic::ParsedFilter;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -53,14 +52,10 @@ pub async fn end_session(peers: Arc<Peers>, who: Principal, query: ClientQuery) 
     let name = ClientName { user: Some(session.user), ..name };
     if session.connected {
         // The end would close the connection too, but the client would read that as a takeover.
-        let (ClientName { tenant, client_id, user }, reason) =
-            (name.clone(), "an operator has ended the session".to_owned());
-        disconnect(
-            &peers,
-            tenant,
-            Disconnect { client_id: Some(client_id), user, reason: Some(reason), ..Disconnect::default() },
-        )
-        .await;
+        let ClientName { tenant, client_id, user } = name.clone();
+        let reason = Some("an operator has ended the session".to_owned());
+        let asked = Disconnect { client_id: Some(client_id), user, reason, ..Disconnect::default() };
+        disconnect(&peers, tenant, asked).await;
     }
     on_session(&peers, &name, Op::End).await?;
     Ok(Changed::of(1, Vec::new()))
@@ -214,11 +209,8 @@ impl Call for ListSessions {
         let Self(selector, step) = self;
         let slice = scan_range(local, step.part, selector::scan(&selector, step.from.at, step.limit, false)).await?;
         Ok(step.collect(slice, |report| {
-            (
-                report.slot.index,
-                selector::has_state(&selector, report.is_connected, report.queued)
-                    .then(|| shown_session(local, &report)),
-            )
+            let is_wanted = selector::has_state(&selector, report.is_connected, report.queued);
+            (report.slot.index, is_wanted.then(|| shown_session(local, &report)))
         }))
     }
 }

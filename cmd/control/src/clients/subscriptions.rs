@@ -49,10 +49,8 @@ pub async fn subscribe(queues: Arc<Queues>, who: Principal, new: NewSubscription
     if parsed.has_wildcard && !settings.wildcard_subscription_enabled
         || parsed.group.is_some() && !settings.shared_subscription_enabled
     {
-        return Err(Problem::invalid(
-            "filter",
-            "the tenant's wildcard_subscription_enabled or shared_subscription_enabled is false",
-        ));
+        let detail = "the tenant's wildcard_subscription_enabled or shared_subscription_enabled is false";
+        return Err(Problem::invalid("filter", detail));
     }
     let qos = Some((qos(level)? as u8).min(settings.maximum_qos));
     // A session without its client would store the subscription, and never get a job.
@@ -109,13 +107,10 @@ impl Call for ListSubscriptions {
     async fn run(self, local: &Arc<Local>) -> Answer<Found<Subscription>> {
         let Self(selector, step) = self;
         let scan = selector::scan(&selector, step.from.at, step.limit, true);
-        let only_if = |is_wanted: bool, all| if is_wanted { all } else { Vec::new() };
         let Part::Shard { shard, .. } = step.part else {
             return Ok(step.collect(scan_range(local, step.part, scan).await?, |session| {
-                let all = only_if(
-                    selector::has_state(&selector, session.is_connected, session.queued),
-                    session.subscriptions,
-                );
+                let is_wanted = selector::has_state(&selector, session.is_connected, session.queued);
+                let all = if is_wanted { session.subscriptions } else { Vec::new() };
                 (session.slot.index, listed(session.client, all, true, session.is_connected))
             }));
         };
@@ -123,10 +118,8 @@ impl Call for ListSubscriptions {
         let slice = local.shards.clients(shard, scan, ClientAction::Report).await?;
         Ok(step.collect(slice, |report| {
             // Those of a persistent session are listed with its range.
-            let all = only_if(
-                !report.status.is_persistent && selector::has_state(&selector, true, report.status.queued),
-                report.subscriptions,
-            );
+            let is_wanted = !report.status.is_persistent && selector::has_state(&selector, true, report.status.queued);
+            let all = if is_wanted { report.subscriptions } else { Vec::new() };
             (report.slot.index, listed(report.client, all, false, true))
         }))
     }
@@ -183,11 +176,8 @@ async fn change_subscription(peers: &Peers, name: ClientName, filter: String, qo
             Outcome::Changed(_) => Reason::SUCCESS,
             Outcome::Missing if unanswered.is_empty() => return Err(name.missing("client or persistent session")),
             _ => {
-                return Err(Problem::unavailable(
-                    unanswered
-                        .first()
-                        .map_or("the client is connecting or disconnecting: try again", |node| &node.reason),
-                ));
+                let detail = "the client is connecting or disconnecting: try again";
+                return Err(Problem::unavailable(unanswered.first().map_or(detail, |node| &node.reason)));
             }
         },
     };

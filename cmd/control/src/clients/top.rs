@@ -96,12 +96,10 @@ impl Call for Rank {
         rankings.local.shards.for_each_client(scan, ClientAction::Report, rank).await?;
         keep_highest(&mut top, limit);
         let per_second = |value: u64| (value as f64 / seconds).ceil() as u64;
-        Ok(top
-            .into_iter()
-            .map(|((value, ..), report)| Ranked {
-                value: per_second(value),
-                client: shown_client(&rankings.local, report),
-            })
-            .collect())
+        let ranked = |((value, _, _), report)| Ranked {
+            value: per_second(value),
+            client: shown_client(&rankings.local, report),
+        };
+        Ok(top.into_iter().map(ranked).collect())
     }
 }

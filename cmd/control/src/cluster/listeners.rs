@@ -24,13 +24,9 @@ impl Call for ListListeners {
     type Answer = Vec<Listener>;
 
     async fn run(self, local: &Arc<Local>) -> Answer<Vec<Listener>> {
-        let listeners = local.listeners().iter().cloned();
-        Ok(listeners
-            .map(|(protocol, address)| Listener {
-                node: local.node().to_string(),
-                protocol: protocol.to_owned(),
-                address,
-            })
-            .collect())
+        let node = local.node().to_string();
+        let shown =
+            |(protocol, address): (&str, _)| Listener { node: node.clone(), protocol: protocol.to_owned(), address };
+        Ok(local.listeners().iter().cloned().map(shown).collect())
     }
 }

@@ -57,20 +57,15 @@ pub async fn list_keys(
     Ok(Page { items, next_cursor: keys.next().map(|(id, _)| store.local.cursors.write("keys", &id)), unanswered })
 }
 
-pub async fn add_key(
-    store: Arc<RecordStore>,
-    who: Principal,
-    NewKey { name, role, tenant }: NewKey,
-) -> Answer<CreatedKey> {
+pub async fn add_key(store: Arc<RecordStore>, who: Principal, new: NewKey) -> Answer<CreatedKey> {
+    let NewKey { name, role, tenant } = new;
     let tenant = who.checked_scope(tenant)?;
     if let Some(tenant) = tenant.as_deref().filter(|tenant| store.local.policies.is_deleted(tenant)) {
         return Err(was_deleted(tenant));
     }
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
-        return Err(Problem::invalid(
-            "name",
-            format!("allowed are 1 to {NAME_BYTES_MAX} bytes, without control characters"),
-        ));
+        let detail = format!("allowed are 1 to {NAME_BYTES_MAX} bytes, without control characters");
+        return Err(Problem::invalid("name", detail));
     }
     let (id, key) = new_key("")?;
     let stored = StoredKey { name, role, tenant, hash: hash(&key), created_at: clock::now(), created_by: who.name };
@@ -78,11 +73,8 @@ pub async fn add_key(
         let detail = format!("a key is called {:?} already: revoke it, or choose another name", stored.name);
         return Err(Problem::conflict(detail).at("name"));
     }
-    if stored
-        .tenant
-        .as_ref()
-        .is_some_and(|tenant| store.directory.keys(|keys| keys.ids_of(tenant).len()) >= TENANT_KEYS_MAX)
-    {
+    let is_full = |tenant: &str| store.directory.keys(|keys| keys.ids_of(tenant).len()) >= TENANT_KEYS_MAX;
+    if stored.tenant.as_deref().is_some_and(is_full) {
         return Err(Problem::conflict(format!("a tenant has at most {TENANT_KEYS_MAX} keys: revoke some")));
     }
     if who.id.is_none() && !stored.is_cluster_admin() {
@@ -114,10 +106,8 @@ pub async fn revoke_key(api_keys: Arc<ApiKeys>, who: Principal, KeyQuery { id }:
             "nobody could manage the remaining keys: add another admin first, or revoke them",
         ));
     }
-    Ok(Changed::of(
-        1,
-        replication::write(&api_keys.store, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?,
-    ))
+    let revocation = StoredKey::revocation(&id, clock::now()).by(who.tenant);
+    Ok(Changed::of(1, replication::write(&api_keys.store, vec![revocation]).await?))
 }
 
 /// Asks a node when these keys were last used there.

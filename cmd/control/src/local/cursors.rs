@@ -53,10 +53,7 @@ impl Cursors {
     /// The position in a cursor, which must be from the same `list`.
     pub(crate) fn read<P: DeserializeOwned>(&self, list: &str, cursor: Option<&str>) -> Answer<Option<P>> {
         let Some(position) = self.read_json(list, cursor)? else { return Ok(None) };
-        match serde_json::from_slice(position.get().as_bytes()) {
-            Ok(position) => Ok(Some(position)),
-            Err(_) => Err(foreign()),
-        }
+        serde_json::from_slice(position.get().as_bytes()).map(Some).map_err(|_| foreign())
     }
 
     fn read_json(&self, list: &str, cursor: Option<&str>) -> Answer<Option<Box<RawValue>>> {

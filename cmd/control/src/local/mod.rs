@@ -141,15 +141,12 @@ impl Local {
         if error != PortError::QuotaExceeded {
             return Problem::unavailable("the storage is unavailable, so the outcome is unknown: try again");
         }
-        Problem::conflict(
-            match self.registry.find(tenant).and_then(|tenant| tenant.quota.take_refusal(Resource::ALL)) {
-                Some(Setting::Tenant(key)) => format!("the tenant's {key} is reached"),
-                _ => {
-                    "a queue is full, subscriptions_per_session_max or a quota of the tenant is reached, or a node is \
-                  short of disk or memory"
-                        .to_owned()
-                }
-            },
-        )
+        match self.registry.find(tenant).and_then(|tenant| tenant.quota.take_refusal(Resource::ALL)) {
+            Some(Setting::Tenant(key)) => Problem::conflict(format!("the tenant's {key} is reached")),
+            _ => Problem::conflict(
+                "a queue is full, subscriptions_per_session_max or a quota of the tenant is reached, or a node is \
+                 short of disk or memory",
+            ),
+        }
     }
 }

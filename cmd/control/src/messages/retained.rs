@@ -125,11 +125,8 @@ impl Call for ReadRetained {
                 }
                 let message = super::blobs::show(local, message.view(), self.payload_bytes_max).await?;
                 bytes += message.text_bytes() + publisher.client_id.len() + publisher.user.len();
-                items.push(Retained {
-                    message,
-                    client_id: publisher.client_id.to_string(),
-                    user: publisher.user.to_string(),
-                });
+                let (client_id, user) = (publisher.client_id.to_string(), publisher.user.to_string());
+                items.push(Retained { message, client_id, user });
             }
         }
         Ok((items, next.map(String::from)))
@@ -162,10 +159,9 @@ pub(crate) fn retain_nodes(peers: &Peers) -> Answer<Vec<Member>> {
     let mut retain_nodes: Vec<_> = peers.members().0.into_iter().filter(|member| member.keeps_retained).collect();
     bifro_core::sort::by_key(&mut retain_nodes, |member| member.remote.is_some());
     if retain_nodes.is_empty() {
-        Err(Problem::unavailable("no live node has the role retain"))
-    } else {
-        Ok(retain_nodes)
+        return Err(Problem::unavailable("no live node has the role retain"));
     }
+    Ok(retain_nodes)
 }
 
 /// Runs a call on the first of them that answers.

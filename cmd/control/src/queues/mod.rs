@@ -254,13 +254,8 @@ impl Queues {
         if told.as_ref() != Some(&tenants) {
             let hooks =
                 tenants.clone().map(|it| Arc::new(Hooks(self.local.reporter.clone(), it)) as Arc<dyn QueueHooks>);
-            if self
-                .local
-                .shards
-                .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Queues(hooks.clone(), reply))
-                .await
-                .is_ok()
-            {
+            let command = |reply| AdminCommand::Queues(hooks.clone(), reply);
+            if self.local.shards.ask_all(SHARD_TIMEOUT, command).await.is_ok() {
                 *told = Some(tenants);
             }
         }

@@ -253,14 +253,8 @@ impl Call for RunReader {
             return Ok(Some(reader.link.condition()));
         }
         let (faults, findings, letter_logged_at) = Default::default();
-        let link = Arc::new(Link {
-            queues: queues.clone(),
-            partition: self.partition.clone(),
-            leader,
-            faults,
-            findings,
-            letter_logged_at,
-        });
+        let partition = self.partition.clone();
+        let link = Arc::new(Link { queues: queues.clone(), partition, leader, faults, findings, letter_logged_at });
         running.remove(&self.partition);
         let (task, condition) =
             (readers.runtime(&queues.local).spawn(read(link.clone(), definition.clone())), link.condition());

@@ -54,13 +54,8 @@ pub(crate) async fn waiting(peers: &Peers, among: impl Selection + 'static) -> A
         while let Some(from) = next {
             let scan = Scan { selection: selection.clone(), from, limit: SLICE_WORK, lists_subscriptions: true };
             let slice = scan_range(&peers.local, part, scan).await?;
-            clients.extend(
-                slice
-                    .items
-                    .into_iter()
-                    .filter(waits)
-                    .map(|it| Login { client: it.client, will_topic: it.waiting_will }),
-            );
+            let waiting = slice.items.into_iter().filter(waits);
+            clients.extend(waiting.map(|it| Login { client: it.client, will_topic: it.waiting_will }));
             next = slice.next;
         }
     }

@@ -78,12 +78,8 @@ pub async fn list_users(
         (store.accounts.snapshot(), store.local.cursors.read("users", paging.cursor.as_deref())?.unwrap_or_default());
     // Deleted users count towards a page, so that each is quick.
     let mut entries = snapshot.below(&prefix, &from);
-    let items = entries
-        .by_ref()
-        .take(16 * paging.limit())
-        .filter_map(|entry| shown(entry, with_hashes))
-        .take(paging.limit())
-        .collect();
+    let users = entries.by_ref().take(16 * paging.limit()).filter_map(|entry| shown(entry, with_hashes));
+    let items = users.take(paging.limit()).collect();
     Ok(store.local.cursors.page("users", items, entries.next().map(Record::key)))
 }
 

@@ -38,15 +38,8 @@ pub(super) struct Feed {
 impl Feed {
     fn new(local: &Local, spec: Spec, lifetime: Duration) -> Self {
         let ((tap, queue), id) = (Tap::new(spec), local.clock.now().as_micros());
-        Self {
-            id,
-            tap,
-            queue,
-            recent: Ring::default(),
-            ends_at: Instant::now() + lifetime,
-            polled_at: None,
-            is_installed: false,
-        }
+        let ends_at = Instant::now() + lifetime;
+        Self { id, tap, queue, recent: Ring::default(), ends_at, polled_at: None, is_installed: false }
     }
 
     /// Moves a poll's worth of events into the ring, so that a burst waits in the longer queue. Returns whether that is

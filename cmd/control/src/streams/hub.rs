@@ -267,11 +267,8 @@ impl Merger {
             for (member, poll) in if is_due { self.polls() } else { Vec::new() } {
                 let streams = self.streams.clone();
                 polls.push(async move {
-                    (
-                        (member.id, member.nonce),
-                        streams.local.clock.now().as_micros(),
-                        streams.peers.call(&member, poll).await,
-                    )
+                    let asked_at = streams.local.clock.now().as_micros();
+                    ((member.id, member.nonce), asked_at, streams.peers.call(&member, poll).await)
                 });
             }
             self.publish(&hub);
@@ -289,25 +286,20 @@ impl Merger {
 pub(super) fn find_or_start(streams: &Arc<Streams>, spec: Spec) -> Arc<Hub> {
     let start = |spec: &Spec| {
         let began = streams.local.clock.now().as_micros();
-        let hub = Arc::new(Hub {
-            id: streams.peers.me().nonce ^ began,
-            frames: Mutex::default(),
-            unanswered: watch::Sender::new(None),
-        });
+        let id = streams.peers.me().nonce ^ began;
+        let hub = Arc::new(Hub { id, frames: Mutex::default(), unanswered: watch::Sender::new(None) });
         let (sources, waiting, ends, tracker) = Default::default();
-        spawn(
-            Merger {
-                streams: streams.clone(),
-                spec: spec.clone(),
-                began,
-                sources,
-                waiting,
-                arrivals: 0,
-                ends,
-                tracker,
-            }
-            .run(hub.clone()),
-        );
+        let merger = Merger {
+            streams: streams.clone(),
+            spec: spec.clone(),
+            began,
+            sources,
+            waiting,
+            arrivals: 0,
+            ends,
+            tracker,
+        };
+        spawn(merger.run(hub.clone()));
         hub
     };
     lock(&streams.hubs).entry(spec).or_insert_with_key(start).clone()

@@ -48,29 +48,18 @@ impl Reader {
         let mut reader = Self { streams: streams.clone(), who, news, next: resumed.unwrap_or(end), hub };
         let unanswered =
             reader.news.wait_for(Option::is_some).await.ok().and_then(|news| news.clone()).unwrap_or_default();
-        let mut first = reader.hub.frame(
-            reader.next,
-            &StreamEvent { unanswered, ..event::now(&streams.local.reporter, Kind::Started, None) },
-        );
+        let started = StreamEvent { unanswered, ..event::now(&streams.local.reporter, Kind::Started, None) };
+        let mut first = reader.hub.frame(reader.next, &started);
         if last_id.is_some() && resumed.is_none() {
-            first += &reader.dropped(
-                end,
-                None,
-                "the stream cannot be resumed: it was on another node, or ended too long ago",
-            );
+            let reason = "the stream cannot be resumed: it was on another node, or ended too long ago";
+            first += &reader.dropped(end, None, reason);
         }
         Ok((first, reader))
     }
 
     fn dropped(&self, next: u64, count: Option<u64>, reason: &str) -> String {
-        self.hub.frame(
-            next,
-            &StreamEvent {
-                count,
-                reason: Some(reason.to_owned()),
-                ..event::now(&self.streams.local.reporter, Kind::Dropped, None)
-            },
-        )
+        let dropped = event::now(&self.streams.local.reporter, Kind::Dropped, None);
+        self.hub.frame(next, &StreamEvent { count, reason: Some(reason.to_owned()), ..dropped })
     }
 
     fn read(&mut self) -> Vec<u8> {

@@ -6,7 +6,6 @@
 use super::{Spec, Streams};
 use crate::Answer;
 use crate::calls::Call;
-use crate::local::Local;
 use crate::local::tasks::spawn;
 use crate::records::RecordStore;
 use crate::tenants::figures;
@@ -39,7 +38,6 @@ calls! { Sys: PublishSys = "publish_sys" }
 /// Who wants statistics, and what was published for them.
 #[derive(Debug)]
 pub(crate) struct Sys {
-    local: Arc<Local>,
     store: Arc<RecordStore>,
     config: AdminConfig,
     /// Tenants with a subscriber on this node, and whether one is new.
@@ -141,12 +139,9 @@ impl Call for PublishSys {
             let (figures, totals) =
                 if tenant == DEFAULT_TENANT { (counted.all, Some(counted.totals)) } else { (own, None) };
             let uptime_s = counted.totals.uptime_s;
-            let values = lock(&sys.published).entry(tenant.clone()).or_default().advance(
-                Instant::now(),
-                figures,
-                uptime_s,
-                totals,
-            );
+            let now = Instant::now();
+            let values =
+                lock(&sys.published).entry(tenant.clone()).or_default().advance(now, figures, uptime_s, totals);
             for (topic, value) in values {
                 sys.publish(tenant, &format!("broker/{topic}"), &value);
             }
@@ -160,14 +155,7 @@ impl Call for PublishSys {
 impl Sys {
     pub(crate) fn new(store: &Arc<RecordStore>, config: &AdminConfig) -> Self {
         let (wanted, has_new_subscriber, published) = Default::default();
-        Self {
-            local: store.local.clone(),
-            store: store.clone(),
-            config: config.clone(),
-            wanted,
-            has_new_subscriber,
-            published,
-        }
+        Self { store: store.clone(), config: config.clone(), wanted, has_new_subscriber, published }
     }
 
     fn interval(&self) -> Duration {
@@ -191,7 +179,7 @@ impl Sys {
         if !self.serves(tenant) {
             return;
         }
-        let listener = terms.listener.and_then(|index| self.local.listeners().get(index));
+        let listener = terms.listener.and_then(|index| self.store.local.listeners().get(index));
         let socket = |address: &str| address.parse::<SocketAddr>().ok();
         let version = event.protocol.map(Version::from);
         let mut payload = json!({
@@ -202,7 +190,7 @@ impl Sys {
             "protocol": "mqtt",
             "proto_name": if version == Some(Version::V31) { "MQIsdp" } else { "MQTT" },
             "proto_ver": version.map(|version| version as u8),
-            "connected_at": self.local.clock.steady_date(terms.since).0,
+            "connected_at": self.store.local.clock.steady_date(terms.since).0,
             "ts": event.at.0,
         });
         let what = if let Some(reason) = &event.reason {
@@ -225,7 +213,7 @@ impl Sys {
         if check_name(&topic, &bifro_events::selection::ANY_TOPIC).is_ok() {
             let (publisher, message) =
                 (message::publisher(tenant, "", &topic), message::plain(&topic, payload.as_bytes()));
-            self.local.shards.tell(0, AdminCommand::Publish(publisher, message, Reply::new(drop)));
+            self.store.local.shards.tell(0, AdminCommand::Publish(publisher, message, Reply::new(drop)));
         }
     }
 }

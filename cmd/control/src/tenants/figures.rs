@@ -53,18 +53,10 @@ impl Call for Count {
             memory_bytes: sum(|shard| shard.memory_used_bytes.read()),
             uptime_s: store.local.uptime().as_secs(),
         };
-        let all = store
-            .local
-            .registry
-            .all()
-            .iter()
-            .map(|tenant| of_tenant(&store.local, tenant))
-            .fold(Figures::default(), Figures::plus);
-        Ok(Counted {
-            all,
-            totals,
-            tenants: self.tenants.iter().map(|name| of_name(&store.local, &store.accounts, name)).collect(),
-        })
+        let met = store.local.registry.all();
+        let all = met.iter().map(|tenant| of_tenant(&store.local, tenant)).fold(Figures::default(), Figures::plus);
+        let tenants = self.tenants.iter().map(|name| of_name(&store.local, &store.accounts, name)).collect();
+        Ok(Counted { all, totals, tenants })
     }
 }
 
@@ -111,9 +103,8 @@ pub(crate) async fn count(store: &RecordStore, tenants: Vec<String>) -> (Counted
         tenants: sum.tenants.into_iter().zip(node.tenants).map(|(sum, node)| sum.join(node)).collect(),
     };
     let mut sum = nodes.fold(none, join);
-    sum.tenants
-        .iter_mut()
-        .zip(&tenants)
-        .for_each(|(sum, name)| *sum = usage::with_absent(&store.accounts, name, *sum, &answered));
+    for (sum, name) in sum.tenants.iter_mut().zip(&tenants) {
+        *sum = usage::with_absent(&store.accounts, name, *sum, &answered);
+    }
     (sum, unanswered)
 }

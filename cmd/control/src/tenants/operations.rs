@@ -43,11 +43,7 @@ pub async fn list_tenants(
     let mut tenants =
         joined.into_iter().map(|(name, figures)| shown(&store.local, &store.accounts, name, figures, &answered));
     let items = tenants.by_ref().take(paging.limit()).collect();
-    Ok(Page {
-        items,
-        next_cursor: tenants.next().map(|next| store.local.cursors.write("tenants", &next.name)),
-        unanswered,
-    })
+    Ok(Page { unanswered, ..store.local.cursors.page("tenants", items, tenants.next().map(|next| next.name)) })
 }
 
 pub async fn show_tenant(store: Arc<RecordStore>, who: Principal, query: TenantQuery) -> Answer<TenantDetails> {
@@ -119,14 +115,8 @@ pub async fn overview(store: Arc<RecordStore>, who: Principal, query: TenantQuer
     let tenant = who.scope(query.tenant)?;
     let (counted, unanswered) = figures::count(&store, tenant.iter().cloned().collect()).await;
     let (figures, totals) = counted.in_scope();
-    Ok(Overview {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        at: clock::now(),
-        tenant,
-        figures,
-        totals,
-        unanswered,
-    })
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    Ok(Overview { version, at: clock::now(), tenant, figures, totals, unanswered })
 }
 
 /// Asks a node for the tenants that it knows, in the order of their names.
@@ -170,10 +160,8 @@ impl Call for ListTenants {
             let used = |&resource: &Resource| {
                 Some((format!("quota.{}", resource.key()), tenant.as_ref()?.quota.used(resource)))
             };
-            (
-                OnNode { figures: figures::of_name(&store.local, &store.accounts, &name), name },
-                inserted(Resource::ALL.iter().filter_map(used)),
-            )
+            let figures = figures::of_name(&store.local, &store.accounts, &name);
+            (OnNode { name, figures }, inserted(Resource::ALL.iter().filter_map(used)))
         };
         Ok(names.into_iter().take(self.limit).map(report).collect())
     }
@@ -252,12 +240,8 @@ pub(crate) async fn exists(store: &RecordStore, tenant: &str) -> bool {
 }
 
 /// A typing error must not look like a success.
-pub(crate) async fn existing(
-    store: &RecordStore,
-    who: &Principal,
-    TenantName { tenant }: TenantName,
-) -> Answer<String> {
-    let tenant = who.tenant(Some(tenant))?;
+pub(crate) async fn existing(store: &RecordStore, who: &Principal, name: TenantName) -> Answer<String> {
+    let tenant = who.tenant(Some(name.tenant))?;
     let missing = Problem::not_found(format!("there is no tenant {tenant:?}")).at("tenant");
     exists(store, &tenant).await.then_some(tenant).ok_or(missing)
 }

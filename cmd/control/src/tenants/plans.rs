@@ -25,11 +25,8 @@ pub async fn list_plans(
     Ok(local.cursors.page("plans", items, plans.next().map(|(next, _)| next)))
 }
 
-pub async fn set_plan(
-    store: Arc<RecordStore>,
-    _: Principal,
-    PlanChange { plan, settings }: PlanChange,
-) -> Answer<Changed> {
+pub async fn set_plan(store: Arc<RecordStore>, _: Principal, change: PlanChange) -> Answer<Changed> {
+    let PlanChange { plan, settings } = change;
     bifro_core::tenant::check_name(&plan)
         .map_err(|problem| Problem::invalid("plan", problem.replace("tenant", "plan")))?;
     if settings.is_empty() {

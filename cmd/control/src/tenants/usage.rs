@@ -107,12 +107,8 @@ pub(crate) fn with_absent(accounts: &Accounts, tenant: &str, figures: Figures, a
     let (snapshot, prefix) = (accounts.snapshot(), Key::Total { tenant, node: "" }.text());
     let absent =
         snapshot.below(&prefix, "").filter(|entry| !answered.iter().any(|node| *node == entry.key()[prefix.len()..]));
-    with_traffic(
-        figures,
-        absent
-            .filter_map(|entry| entry.value())
-            .fold(traffic_of(&figures), |all, total: Total| sum(all, total.traffic)),
-    )
+    let totals = absent.filter_map(|entry| entry.value());
+    with_traffic(figures, totals.fold(traffic_of(&figures), |all, total: Total| sum(all, total.traffic)))
 }
 
 /// Tells a tenant from the deleted ones of the same name, whose figures have begun at zero too.
@@ -181,11 +177,8 @@ async fn save(meter: &Meter, tenants: &[Arc<TenantCtx>], day: u32) {
             own.saved_at = Some(Instant::now());
             let used = [a, b, c, d, take_seconds(&mut own.connection_ms), take_seconds(&mut own.stored_byte_ms)];
             if new != Traffic::default() {
-                entries.push(snapshot.stamp(
-                    Key::Total { tenant, node },
-                    &Total { traffic: sum(saved, new), process, counted },
-                    now,
-                ));
+                let total = Total { traffic: sum(saved, new), process, counted };
+                entries.push(snapshot.stamp(Key::Total { tenant, node }, &total, now));
             }
             if used != DayUsage::default() {
                 let key = Key::Usage { day, tenant, node };

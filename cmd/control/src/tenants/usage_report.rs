@@ -49,11 +49,8 @@ impl Selection {
                     return (rows, Some((day, entry.key().to_owned())));
                 }
                 let nodes = std::iter::from_fn(|| entries.next_if(|(next, _)| *next == tenant));
-                rows.push(row(
-                    day,
-                    tenant,
-                    nodes.filter_map(|(_, entry)| entry.value()).fold(DayUsage::default(), sum),
-                ));
+                let used = nodes.filter_map(|(_, entry)| entry.value()).fold(DayUsage::default(), sum);
+                rows.push(row(day, tenant, used));
             }
         }
         (rows, None)

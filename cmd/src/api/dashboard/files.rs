@@ -96,11 +96,8 @@ fn with_headers(content_type: &'static str, response: impl IntoResponse) -> Resp
 pub(crate) fn page(control: &Control, headers: &HeaderMap) -> Option<Response> {
     let accepted = headers.get(header::ACCEPT)?.to_str().ok()?;
     // The marks spare the page requests that are bound to fail.
-    let marks = format!(
-        "data-has-keys=\"{}\" data-has-oidc=\"{}\"",
-        control.api_keys.has_keys(),
-        control.api_keys.oidc.is_some()
-    );
+    let (has_keys, has_oidc) = (control.api_keys.has_keys(), control.api_keys.oidc.is_some());
+    let marks = format!("data-has-keys=\"{has_keys}\" data-has-oidc=\"{has_oidc}\"");
     let page = || INDEX.replace("data-has-keys=\"\"", &marks);
     accepted.contains("text/html").then(|| with_headers("text/html; charset=utf-8", page()))
 }

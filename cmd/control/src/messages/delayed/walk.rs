@@ -106,10 +106,8 @@ pub(crate) async fn walk_here(
 }
 
 pub(crate) async fn survey(local: &Local, tenant: &str) -> Answer<Vec<ServedSchedules>> {
-    local
-        .shards
-        .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Schedules(tenant.into(), reply)))
-        .await
+    let command = |reply| AdminCommand::Store(StoreCommand::Schedules(tenant.into(), reply));
+    local.shards.ask_all(SHARD_TIMEOUT, command).await
 }
 
 /// Whether `$delayed/` delays on this node, unless a tenant's setting forbids it.
@@ -124,14 +122,14 @@ pub(crate) fn operate(
     op: DelayedOp,
 ) -> impl Future<Output = Answer<DelayedOutcome>> + use<> {
     let tenant = tenant.clone();
-    local
-        .shards
-        .ask(shard, WORK_TIMEOUT, move |reply| AdminCommand::Store(StoreCommand::Delayed(tenant, range, op, reply)))
+    let command = move |reply| AdminCommand::Store(StoreCommand::Delayed(tenant, range, op, reply));
+    local.shards.ask(shard, WORK_TIMEOUT, command)
 }
 
 async fn saved(local: &Local, waiting: &WaitingMessage, payload_bytes_max: usize) -> Answer<SavedDelayed> {
     let WaitingMessage { id, due_at, delayed } = waiting;
     let message = blobs::show(local, delayed.message.view(), payload_bytes_max).await?;
+    let message = ShownMessage { decoded: None, ..message };
     let blob = delayed.message.blob().map(|blob| blob.id().to_string());
     Ok(SavedDelayed {
         id: id.to_string(),
@@ -139,12 +137,7 @@ async fn saved(local: &Local, waiting: &WaitingMessage, payload_bytes_max: usize
         received_at_us: delayed.received_at.as_micros(),
         expiry_us: delayed.lifetime.map(|time| time.as_micros() as u64),
         publisher: owner_of(&delayed.client),
-        queued: Queued {
-            message: ShownMessage { decoded: None, ..message },
-            blob,
-            subscription_ids: Vec::new(),
-            check: false,
-        },
+        queued: Queued { message, blob, subscription_ids: Vec::new(), check: false },
     })
 }
 

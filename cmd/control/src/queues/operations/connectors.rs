@@ -216,19 +216,19 @@ impl Call for TryConnector {
     type Answer = Option<TrialResult>;
 
     async fn run(self, queues: &Arc<Queues>) -> Answer<Option<TrialResult>> {
-        let Self { key, config, sample, is_sample_made_up } = self;
+        let Self { key, config, sample: entries, is_sample_made_up } = self;
         let config = config.or_else(|| queues.own_file(&key)?.connector().cloned());
         let Some(config) = config.filter(|_| queues.runs_connectors) else { return Ok(None) };
         let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
         let node = queues.local.node().to_string();
         let trial = async move {
-            let (entry, deadline) = (sample.iter().next(), Instant::now() + WORK_TIMEOUT);
+            let (entry, deadline) = (entries.iter().next(), Instant::now() + WORK_TIMEOUT);
             let target_problem = match timeout_at(deadline, target.probe()).await {
                 Ok(outcome) => outcome.err().map(|fault| fault.to_string()),
                 Err(_) => Some(format!("the target has not answered within {} s", WORK_TIMEOUT.as_secs())),
             };
             let trial = entry.map(|entry| Trial::new(&config, entry)).transpose().map_err(invalid)?;
-            let Preview { records, problem } = trial.as_ref().map_or_default(|it| it.preview(&*target));
+            let Preview { records: sample, problem } = trial.as_ref().map_or_default(|it| it.preview(&*target));
             let sample_problem = match entry.zip(trial) {
                 Some((entry, _)) if !config.filters.iter().any(|filter| filter_matches(filter, entry.topic)) => {
                     Some(format!("no filter matches the topic {:?}", entry.topic))
@@ -238,15 +238,8 @@ impl Call for TryConnector {
                 }
                 _ => problem,
             };
-            let is_sample_left_out = entry.is_some() && records.is_none() && sample_problem.is_none();
-            Ok(TrialResult {
-                node,
-                target_problem,
-                sample: records,
-                sample_problem,
-                is_sample_left_out,
-                is_sample_made_up,
-            })
+            let is_sample_left_out = entry.is_some() && sample.is_none() && sample_problem.is_none();
+            Ok(TrialResult { node, target_problem, sample, sample_problem, is_sample_left_out, is_sample_made_up })
         };
         let outcome = queues.readers.runtime(&queues.local).spawn(trial).await;
         outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))?.map(Some)

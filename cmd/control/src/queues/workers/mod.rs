@@ -16,8 +16,7 @@ use bifro_core::queue::PartitionOutcome;
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 calls! { Queues: SkipJob = "skip_job" }
 
@@ -93,9 +92,7 @@ pub(super) fn condition(queues: &Queues, partition: &PartitionKey) -> Condition 
         Some(Trouble::Retrying(Some(failure))) => (QueueState::Retrying, Some(format!("a job is retried: {failure}"))),
         Some(Trouble::Retrying(None)) => (QueueState::Retrying, Some("a job is retried".to_owned())),
         Some(Trouble::Crowded) => (QueueState::Running, Some(CROWDED.to_owned())),
-        None if queues.workers.of(&partition.queue()) == 0 => {
-            return Condition::idle(QueueState::Waiting, None);
-        }
+        None if queues.workers.of(&partition.queue()) == 0 => return Condition::idle(QueueState::Waiting, None),
         None => (QueueState::Running, None),
     };
     Condition { reader: Some(queues.local.node().0), state, problem, findings: None }
@@ -130,8 +127,7 @@ pub(super) async fn skip_job(queues: &Queues, found: &Status) -> Answer<Option<u
         return Ok(None);
     }
     let call = &SkipJob(found.key.clone(), found.revision);
-    let outcome =
-        call_leader(&queues.peers, &found.key, |leader| async move { queues.peers.call(&leader, call.clone()).await })
-            .await?;
+    let skip = |leader| async move { queues.peers.call(&leader, call.clone()).await };
+    let outcome = call_leader(&queues.peers, &found.key, skip).await?;
     Ok(Some((check(outcome)? == PartitionOutcome::Done(1)).into()))
 }

@@ -108,12 +108,8 @@ impl Call for Tell {
 
 /// Puts the first shares in force, and keeps them up to date.
 pub(crate) async fn start(backlogs: &Arc<Backlogs>) {
-    let mut watch = Watch {
-        backlogs: backlogs.clone(),
-        stored: (0, Instant::now()),
-        told: Report::default(),
-        told_to: BTreeSet::new(),
-    };
+    let stored = (0, Instant::now());
+    let mut watch = Watch { backlogs: backlogs.clone(), stored, told: Report::default(), told_to: BTreeSet::new() };
     watch.look().await;
     spawn(async move {
         loop {
@@ -162,11 +158,8 @@ impl Watch {
     async fn list_filling(&self) {
         let backlogs = &self.backlogs;
         let found = if backlogs.local.state.metrics.iter().any(|shard| shard.inbox_messages.read() > 0) {
-            backlogs
-                .local
-                .shards
-                .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Filling(reply)))
-                .await
+            let command = |reply| AdminCommand::Store(StoreCommand::Filling(reply));
+            backlogs.local.shards.ask_all(SHARD_TIMEOUT, command).await
         } else {
             Ok(Vec::new())
         };
@@ -195,12 +188,8 @@ impl Watch {
     /// The last figures, if the system gives none.
     async fn disk(&self) -> Option<Disk> {
         let view = self.backlogs.local.state.cluster.view();
-        let dir = self
-            .backlogs
-            .local
-            .data_dir
-            .clone()
-            .filter(|_| view.is_none_or(|it| it.me.duties.roles.has(Roles::INBOX)))?;
+        let stores_sessions = view.is_none_or(|it| it.me.duties.roles.has(Roles::INBOX));
+        let dir = self.backlogs.local.data_dir.clone().filter(|_| stores_sessions)?;
         let figures = tokio::task::spawn_blocking(move || disk_bytes(&dir).ok().zip(free_bytes(&dir).ok()));
         let Ok(Some((size, free))) = figures.await else { return self.told.disk };
         let spare = free.saturating_sub(self.backlogs.reserve_bytes);
