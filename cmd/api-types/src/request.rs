@@ -3,11 +3,16 @@
 use crate::Problem;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::de::SliceRead;
+use serde_urlencoded::de::Error as QueryError;
 
 /// Items on a page, by default.
 const LIMIT_DEFAULT: usize = 100;
 /// Items on a page at most.
 pub const LIMIT_MAX: usize = 1_000;
+
+/// How serde begins to report a missing field.
+const MISSING: &str = "missing field `";
 
 /// A request as HTTP carries it.
 #[derive(Debug, Default)]
@@ -103,17 +108,27 @@ impl<T: Serialize + DeserializeOwned> Request for Body<T> {
     }
 
     fn decode(query: &str, body: &[u8]) -> Result<Self, Problem> {
-        let misplaced =
-            |problem| Problem { detail: "this route takes its fields in a JSON body".to_owned(), ..problem };
-        read_query::<Nothing>(query).map_err(misplaced)?;
-        let mut reader = serde_json::Deserializer::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body));
-        let not_json = |error| Problem::malformed(format!("the body is not JSON: {error}"));
-        let body = serde_path_to_error::deserialize(&mut reader).map_err(|error| match error.inner().is_data() {
-            true => malformed(&error),
-            false => not_json(error.into_inner()),
-        })?;
+        let mut reader = body_reader(query, body)?;
+        let body = serde_path_to_error::deserialize(&mut reader).map_err(malformed_body)?;
         reader.end().map_err(not_json)?;
         Ok(Self(body))
+    }
+}
+
+fn body_reader<'a>(query: &str, body: &'a [u8]) -> Result<serde_json::Deserializer<SliceRead<'a>>, Problem> {
+    let misplaced = |problem| Problem { detail: "this route takes its fields in a JSON body".to_owned(), ..problem };
+    read_query::<Nothing>(query).map_err(misplaced)?;
+    Ok(serde_json::Deserializer::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)))
+}
+
+fn not_json(error: serde_json::Error) -> Problem {
+    Problem::malformed(format!("the body is not JSON: {error}"))
+}
+
+fn malformed_body(error: serde_path_to_error::Error<serde_json::Error>) -> Problem {
+    match error.inner().is_data() {
+        true => malformed(&error.path().to_string(), &error.inner().to_string()),
+        false => not_json(error.into_inner()),
     }
 }
 
@@ -122,20 +137,28 @@ fn write_query(parameters: &impl Serialize) -> String {
 }
 
 fn read_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
-    let reader = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
-    serde_path_to_error::deserialize(reader).map_err(|error| malformed(&error))
+    let error_of = |pair: &str| serde_urlencoded::from_str::<T>(pair).err();
+    serde_urlencoded::from_str(query).map_err(|error| malformed_query(query, &error, error_of))
 }
 
-fn malformed(error: &serde_path_to_error::Error<impl std::fmt::Display>) -> Problem {
-    let (path, detail) = (error.path().to_string(), error.inner().to_string());
+/// Parameters are read one by one. So the first that has the same error by itself is at fault, unless one is missing.
+/// A reader that tracks the path would be compiled again for each type of query.
+fn malformed_query(query: &str, error: &QueryError, error_of: fn(&str) -> Option<QueryError>) -> Problem {
+    let detail = error.to_string();
+    let is_at_fault = |pair: &&str| !detail.starts_with(MISSING) && error_of(pair).as_ref() == Some(error);
+    let pair = query.split('&').find(is_at_fault).and_then(|pair| form_urlencoded::parse(pair.as_bytes()).next());
+    malformed(pair.as_ref().map_or(".", |(name, _)| name), &detail)
+}
+
+/// The path of the whole request is a dot.
+fn malformed(path: &str, detail: &str) -> Problem {
     // For these, serde's path ends at the enclosing object.
-    let named =
-        ["missing field `", "duplicate field `"].iter().find_map(|start| detail.strip_prefix(start)?.split('`').next());
+    let named = [MISSING, "duplicate field `"].iter().find_map(|start| detail.strip_prefix(start)?.split('`').next());
     // The value may be a password.
     let is_secret = path.contains("password") || path.starts_with("users");
     let expected = detail.rfind(", expected ").filter(|_| is_secret).map(|at| &detail[at + ", ".len()..]);
-    let problem = Problem::malformed(expected.unwrap_or(&detail));
-    match (path.as_str(), named) {
+    let problem = Problem::malformed(expected.unwrap_or(detail));
+    match (path, named) {
         (".", None) => problem,
         (".", Some(field)) => problem.at(field),
         (path, Some(field)) => problem.at(field).within(path),
@@ -147,4 +170,26 @@ fn malformed(error: &serde_path_to_error::Error<impl std::fmt::Display>) -> Prob
 pub(crate) fn flag<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<bool>, D::Error> {
     let parse = |text: String| text.to_ascii_lowercase().parse().map_err(serde::de::Error::custom);
     Option::<String>::deserialize(deserializer)?.map(parse).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::queues::QueueLog;
+
+    #[test]
+    fn a_wrong_query_names_the_parameter_at_fault() {
+        for (query, field, detail) in [
+            ("name=q&dead=maybe&other=1", "dead", "provided string was not"),
+            ("name=q&&d%65ad=", "dead", "provided string was not"),
+            ("other=1&dead=maybe", "other", "unknown field `other`"),
+            ("name=q&name=r", "name", "duplicate field `name`"),
+            ("dead=true", "name", "missing field `name`"),
+            ("", "name", "missing field `name`"),
+        ] {
+            let problem = Query::<QueueLog>::decode(query, b"").expect_err(query);
+            assert_eq!(problem.field.as_deref(), Some(field), "{query}");
+            assert!(problem.detail.starts_with(detail), "{query}: {}", problem.detail);
+        }
+    }
 }
