@@ -53,6 +53,11 @@ fn expiry_of(certificate: &[u8]) -> Option<ASN1Time> {
     Some(x509_parser::parse_x509_certificate(certificate).ok()?.1.validity().not_after)
 }
 
+/// A connection with TLS or without, so that hyper's server is compiled once.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
 /// What is served on one address.
 pub(super) struct Server {
     pub(super) router: Router,
@@ -107,7 +112,7 @@ impl Server {
         // Events of a stream are small, and must not wait for an acknowledgement. Without this they are only later.
         let _ = stream.set_nodelay(true);
         let serving = async {
-            let Some(tls) = &self.tls else { return self.serve_http(stream, connection.clone()).await };
+            let Some(tls) = &self.tls else { return self.serve_http(Box::new(stream), connection.clone()).await };
             let config = tls.config();
             let Ok(Ok(stream)) = timeout(HEADER_DEADLINE, TlsAcceptor::from(config.clone()).accept(stream)).await
             else {
@@ -122,7 +127,7 @@ impl Server {
                 }
             };
             tokio::select! {
-                () = self.serve_http(stream, connection.clone()) => {}
+                () = self.serve_http(Box::new(stream), connection.clone()) => {}
                 () = invalid => {}
             }
         };
@@ -132,7 +137,7 @@ impl Server {
         }
     }
 
-    async fn serve_http(&self, stream: impl AsyncRead + AsyncWrite + Unpin, connection: Arc<Connection>) {
+    async fn serve_http(&self, stream: Box<dyn Stream>, connection: Arc<Connection>) {
         let router = TowerToHyperService::new(self.router.clone());
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(connection.clone());

@@ -107,7 +107,7 @@ fn summary_of_users(body: &[u8]) -> Option<Value> {
         "listener",
     ];
     let field = |(name, value): (String, &RawValue)| match &*name {
-        "users" => Some((name, serde_json::from_str::<Vec<IgnoredAny>>(value.get()).ok()?.len().into())),
+        "users" => Some((name, serde_json::from_slice::<Vec<IgnoredAny>>(value.get().as_bytes()).ok()?.len().into())),
         "csv" => Some((name, json!({ "bytes": value.get().len() }))),
         kept if KEPT.contains(&kept) => Some((name, summary(value.get().as_bytes())?)),
         _ => None,

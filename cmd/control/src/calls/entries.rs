@@ -62,7 +62,7 @@ pub(crate) fn client_of(identity: &Identity) -> Answer<Client> {
     };
     let mut rules = Vec::from_iter(identity.rules.iter().cloned().map(rule));
     let words: Option<Vec<u64>> =
-        rules.last().and_then(|last| serde_json::from_str(notes::read(last, notes::CREDENTIALS)?).ok());
+        rules.last().and_then(|last| serde_json::from_slice(notes::read(last, notes::CREDENTIALS)?.as_bytes()).ok());
     rules.pop_if(|_| words.is_some());
     Ok(Client::new(ClientInfo {
         tenant: identity.tenant.as_str().into(),
