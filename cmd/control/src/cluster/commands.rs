@@ -4,7 +4,7 @@
 
 use super::{joined, v0_5};
 use crate::Answer;
-use crate::calls::{Call, Member, Peers};
+use crate::calls::{Call, Calling, Member, Peers};
 use crate::local::Local;
 use crate::local::tasks::join_all;
 use bifro_api_types::Problem;
@@ -101,15 +101,24 @@ impl Call for OnRanges {
     }
 }
 
+/// Repeats a call until it is answered. `None` if the node runs an older release. The caller limits the time.
+async fn repeat<'a, T>(call: &(dyn Fn() -> Calling<'a, T> + Sync)) -> Option<T> {
+    loop {
+        match call().await {
+            Ok(answer) => return Some(answer),
+            Err(problem) if problem.older_release => return None,
+            Err(_) => {}
+        }
+        sleep(ADMIN_COMMAND_RETRY).await;
+    }
+}
+
 async fn ask_within<C: v0_5::Command>(peers: &Peers, member: &Member, call: C, within: Duration) -> Option<C::Answer> {
     let asked = async {
-        loop {
-            match peers.call_directly(member, call.clone(), within).await {
-                Ok(answer) => break Some(answer),
-                Err(problem) if problem.older_release => break v0_5::ask(peers, member.id, call).await,
-                Err(_) => sleep(ADMIN_COMMAND_RETRY).await,
-            }
+        if let Some(answer) = repeat(&|| peers.call_directly(member, call.clone(), within)).await {
+            return Some(answer);
         }
+        v0_5::ask(peers, member.id, call).await
     };
     timeout(within, asked).await.ok()?
 }
@@ -132,4 +141,28 @@ pub(super) async fn ask_all<C: v0_5::Command>(peers: &Peers, call: C) -> Vec<(No
 /// The load of each node that answers soon.
 pub(super) async fn loads(peers: &Peers) -> HashMap<NodeId, Load> {
     ask_all(peers, ReportLoad {}).await.into_iter().filter_map(|(node, load)| Some((node, load?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local::tasks::{Restoring, erase};
+    use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+    #[tokio::test]
+    async fn a_command_is_repeated_until_it_is_answered_or_meets_an_older_release() {
+        let attempts = AtomicU32::new(0);
+        let call = || -> Calling<'static, u32> {
+            let attempt = attempts.fetch_add(1, Relaxed) + 1;
+            let outcome = match attempt {
+                1 | 3 => Err(Problem::unavailable("the node does not answer")),
+                2 => Ok(erase(attempt)),
+                _ => Err(Problem { older_release: true, ..Problem::unavailable("the node runs an older release") }),
+            };
+            Restoring::answer(Box::pin(async { outcome }))
+        };
+        assert_eq!(repeat(&call).await, Some(2));
+        assert_eq!(repeat(&call).await, None);
+        assert_eq!(attempts.load(Relaxed), 4);
+    }
 }
