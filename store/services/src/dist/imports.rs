@@ -270,3 +270,19 @@ impl Imports {
 fn route_of(Peer { node, shard }: Peer, ((tenant, filter), nth): Import) -> Route {
     Route { tenant, filter, receiver: Receiver::Remote { node, shard, nth } }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bifro_core::ids::ShardId;
+
+    #[test]
+    fn the_digests_of_buckets_that_do_not_exist_are_ignored() {
+        let (mut imports, peer) = (Imports::default(), Peer { node: NodeIdx(1), shard: ShardId(0) });
+        let digests = [0, BUCKETS - 1, BUCKETS, u16::MAX].map(|number| (number, Digest { routes: 1, hash: 7 }));
+        imports.peer_up(peer);
+        imports.compare(peer, 0, &digests.into_iter().collect());
+        let progress = imports.peers.get(&peer).and_then(|routes| routes.progress.as_ref()).expect("it has compared");
+        assert_eq!(Vec::from_iter(progress.differing.keys().copied()), [0, BUCKETS - 1]);
+    }
+}
