@@ -16,14 +16,10 @@ pub enum DropReason {
     Overflow,
     /// The subscriber may not receive the topic.
     NoSubPermission,
-    /// The subscriber is the publisher and has set No Local.
-    NoLocal,
     /// The connection could not take it.
     ChannelError,
     /// The message expired.
     Expired,
-    /// A quota is used up.
-    ResourceExhausted,
     /// Larger than the client's Maximum Packet Size.
     Oversize,
     /// No node has its large payload any more.

@@ -66,11 +66,6 @@ impl Levels {
         Self { lowest: behind.values().copied().fold(highest, Ord::min), behind }
     }
 
-    /// The level of a member.
-    pub fn of(&self, id: NodeId) -> FeatureLevel {
-        self.behind.get(&id).copied().unwrap_or(FeatureLevel::NEWEST)
-    }
-
     /// The level that all members have. It is the newest only if no node of the previous release can join either.
     pub const fn lowest(&self) -> FeatureLevel {
         self.lowest

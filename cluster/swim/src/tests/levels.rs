@@ -62,7 +62,9 @@ fn a_level_rises_and_falls_with_the_release() {
         let before = world.kill(address(3));
         start(&mut world, &before, level);
         assert_eq!(lowest(&world), [level; 3]);
-        assert_eq!([2, 3].map(|id| world.nodes[&address(1)].levels().of(NodeId(id))), [NEW, level]);
+        let behind = Vec::from_iter(world.nodes[&address(1)].levels().behind());
+        let level_of = |id| behind.iter().find(|(member, _)| *member == NodeId(id)).map(|(_, level)| *level);
+        assert_eq!([2, 3].map(|id| level_of(id).unwrap_or(FeatureLevel::NEWEST)), [NEW, level]);
     }
 }
 

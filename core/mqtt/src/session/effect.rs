@@ -124,12 +124,12 @@ impl Tally {
     pub(super) const fn dropped(&mut self, reason: DropReason) {
         let cell = match reason {
             DropReason::ChannelError => &mut self.dropped_slow,
-            DropReason::Overflow | DropReason::ResourceExhausted => &mut self.dropped_queue_full,
+            DropReason::Overflow => &mut self.dropped_queue_full,
             DropReason::Oversize => &mut self.dropped_oversize,
             DropReason::PayloadLost => &mut self.dropped_payload_lost,
             DropReason::Expired => &mut self.dropped_expired,
             DropReason::NoSubPermission => &mut self.dropped_permission,
-            DropReason::SessionClosed | DropReason::NoLocal => return,
+            DropReason::SessionClosed => return,
         };
         *cell = cell.wrapping_add(1);
     }
