@@ -16,6 +16,7 @@ pub use oidc::{OidcConfig, OidcGrant};
 pub use roles::RolesConfig;
 pub use store::{StoreConfig, StoreDurability};
 
+use crate::client::Transport;
 use crate::settings::{QuotaLimits, TenantSettings};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -62,7 +63,7 @@ impl Default for NodeConfig {
             admin: AdminConfig::default(),
             limits: LimitsConfig::default(),
             log: LogConfig::default(),
-            listener: alloc::vec![ListenerConfig::loopback(Protocol::Tcp), ListenerConfig::loopback(Protocol::Ws)],
+            listener: alloc::vec![ListenerConfig::loopback(Transport::Tcp), ListenerConfig::loopback(Transport::Ws)],
             tenant_defaults: TenantConfig::default(),
             tenant: BTreeMap::new(),
         }
@@ -285,34 +286,6 @@ pub enum LogFormat {
     Json,
 }
 
-/// What a listener speaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Protocol {
-    /// MQTT over TCP.
-    Tcp,
-    /// MQTT over TLS.
-    Tls,
-    /// MQTT over WebSocket.
-    Ws,
-    /// MQTT over WebSocket over TLS.
-    Wss,
-    /// MQTT over a Unix-domain stream socket.
-    Unix,
-}
-
-impl Protocol {
-    /// The connection is encrypted.
-    pub const fn is_tls(self) -> bool {
-        matches!(self, Self::Tls | Self::Wss)
-    }
-
-    /// MQTT travels in WebSocket frames.
-    pub const fn is_websocket(self) -> bool {
-        matches!(self, Self::Ws | Self::Wss)
-    }
-}
-
 /// One link of a listener's authentication chain; the first that knows the client decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -342,7 +315,7 @@ pub enum AuthMethod {
 #[serde(deny_unknown_fields)]
 pub struct ListenerConfig {
     /// The transport protocol.
-    pub protocol: Protocol,
+    pub protocol: Transport,
     /// Address to listen on; all protocols but `unix`.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "address::of_listener")]
     pub bind: Option<SocketAddr>,
@@ -436,7 +409,7 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 impl ListenerConfig {
     /// A listener with every optional key at its default and neither address nor TLS.
-    pub fn new(protocol: Protocol) -> Self {
+    pub fn new(protocol: Transport) -> Self {
         Self {
             protocol,
             bind: None,
@@ -464,7 +437,7 @@ impl ListenerConfig {
     }
 
     /// The listener a node without a file has for `protocol`: on loopback, for anonymous clients.
-    fn loopback(protocol: Protocol) -> Self {
+    fn loopback(protocol: Transport) -> Self {
         let port = if protocol.is_websocket() { 8083 } else { 1883 };
         Self {
             bind: Some(SocketAddr::new(LOOPBACK, port)),
@@ -480,7 +453,7 @@ impl ListenerConfig {
 
     /// Only this machine can reach the listener.
     pub fn is_local(&self) -> bool {
-        self.protocol == Protocol::Unix || self.bind.is_some_and(|bind| bind.ip().is_loopback())
+        self.protocol == Transport::Unix || self.bind.is_some_and(|bind| bind.ip().is_loopback())
     }
 }
 

@@ -9,10 +9,10 @@ use super::memory::BUDGET_MIB_MIN;
 use bifro_access::auth::config::CertificateField;
 use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_access::auth::{AuthConfig, ProviderKind, insecure};
+use bifro_core::client::Transport;
 use bifro_core::config::address::split_host_port;
 use bifro_core::config::{
-    AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, LogLevel, NodeConfig, Protocol, TenantConfig,
-    TlsConfig,
+    AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, LogLevel, NodeConfig, TenantConfig, TlsConfig,
 };
 use bifro_core::event::EventKind;
 use bifro_core::settings::AutoSubscription;
@@ -177,7 +177,7 @@ fn address_problem(place: &str) -> Option<String> {
 /// Checks the address or socket path, and the keys that depend on which it is.
 fn check_place(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig) {
     let unset = ListenerConfig::new(listener.protocol);
-    if listener.protocol == Protocol::Unix {
+    if listener.protocol == Transport::Unix {
         report.refuse(listener.bind.is_some(), &format!("{at}.bind"), "a unix listener has a path, not an address");
         let length = listener.path.as_ref().map_or(0, String::len);
         report.refuse(
@@ -308,7 +308,7 @@ fn check_proxy(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig)
     report.refuse(on && !trusted, &key, "missing: proxy_protocol = true needs the networks of the proxies");
     let certificate = format!("{at}.proxy_certificate");
     report.refuse(listener.proxy_certificate && !on, &certificate, "does nothing without proxy_protocol = true");
-    let local = listener.protocol == Protocol::Unix;
+    let local = listener.protocol == Transport::Unix;
     report.refuse(on && local, &format!("{at}.proxy_protocol"), "a unix listener has no proxies before it");
 }
 

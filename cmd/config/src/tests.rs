@@ -6,9 +6,8 @@ mod listeners;
 
 use super::*;
 use bifro_access::auth::ProviderKind;
-use bifro_core::config::{
-    ClientAuth, ClusterConfig, ClusterTlsConfig, ListenerConfig, Protocol, SniCertificate, TlsConfig,
-};
+use bifro_core::client::Transport;
+use bifro_core::config::{ClientAuth, ClusterConfig, ClusterTlsConfig, ListenerConfig, SniCertificate, TlsConfig};
 use bifro_core::roles::Roles;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -91,7 +90,7 @@ fn everything() -> Loaded {
         sni: vec![SniCertificate { certificate: String::new(), key: String::new() }],
     };
     all.config.admin.tls = Some(TlsConfig { record_bytes_max: None, ..tls.clone() });
-    let unix = ListenerConfig::new(Protocol::Unix);
+    let unix = ListenerConfig::new(Transport::Unix);
     all.config.listener.push(ListenerConfig { path: Some(String::new()), tls: Some(tls), ..unix });
     all.acl.file = Some(PathBuf::new());
     all.config.cluster = Some(every_cluster_key());

@@ -6,7 +6,8 @@ pub mod limits;
 pub mod network;
 
 use bifro_config::{Loaded, memory};
-use bifro_core::config::{ListenerConfig, NodeConfig, ProcessConfig, Protocol};
+use bifro_core::client::Transport;
+use bifro_core::config::{ListenerConfig, NodeConfig, ProcessConfig};
 use bifro_store::kv::files_cached;
 use bifro_transport::cores;
 use bifro_transport::ring::Backend;
@@ -40,7 +41,7 @@ impl Needs {
     /// What a node with these settings needs.
     pub fn of(config: &NodeConfig, shards: u16) -> Self {
         // The default limit does not mean that the operator expects that many connections.
-        let default = ListenerConfig::new(Protocol::Tcp).connections_max;
+        let default = ListenerConfig::new(Transport::Tcp).connections_max;
         let stated = config.listener.iter().map(|listener| listener.connections_max).filter(|max| *max != default);
         Self {
             shards: shards.into(),

@@ -4,8 +4,7 @@ use bifro_access::acl::AclAuthorizer;
 use bifro_broker::ListenerSettings;
 use bifro_config::Loaded;
 use bifro_control::cells::load_tls;
-use bifro_core::client::Transport;
-use bifro_core::config::{ListenerConfig, Protocol};
+use bifro_core::config::ListenerConfig;
 use bifro_events::logging::Reasons;
 use bifro_machine::network::bind_remedy;
 use bifro_transport::limiter::{ConnLimiter, ConnLimits, Descriptors};
@@ -37,20 +36,9 @@ pub enum ListenerError {
 /// HiveMQ's and paho's clients ask for when they have not been given any.
 const WS_PATHS: [&str; 2] = ["/mqtt", "/"];
 
-/// Transport of a protocol's connections.
-const fn transport(protocol: Protocol) -> Transport {
-    match protocol {
-        Protocol::Tcp => Transport::Tcp,
-        Protocol::Tls => Transport::Tls,
-        Protocol::Ws => Transport::Ws,
-        Protocol::Wss => Transport::Wss,
-        Protocol::Unix => Transport::Unix,
-    }
-}
-
 /// What a listener is called in logs and messages.
 pub(super) fn name(listener: &ListenerConfig) -> String {
-    let protocol = transport(listener.protocol).name();
+    let protocol = listener.protocol.name();
     match (&listener.bind, &listener.path) {
         (Some(bind), _) => format!("{protocol} {bind}"),
         (None, Some(path)) => format!("{protocol} {path}"),
@@ -65,7 +53,7 @@ pub(super) fn reasons(loaded: &Loaded, acl: Arc<AclAuthorizer>) -> Reasons {
 
 /// The protocol and the address of each listener.
 pub(super) fn addresses(listeners: &[ListenerConfig], sockets: &[Sockets]) -> Vec<(&'static str, String)> {
-    let protocols = listeners.iter().map(|listener| transport(listener.protocol).name());
+    let protocols = listeners.iter().map(|listener| listener.protocol.name());
     protocols.zip(sockets.iter().map(|sockets| sockets.address.clone())).collect()
 }
 
@@ -111,7 +99,7 @@ pub(super) fn settings(
     };
     Ok(ListenerSettings {
         name: name(listener),
-        transport: transport(listener.protocol),
+        transport: listener.protocol,
         stages,
         limiter: Arc::new(ConnLimiter::new(&limits, descriptors.clone())),
         connect_deadline: Duration::from_secs(listener.connect_deadline_s.into()),
