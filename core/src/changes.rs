@@ -242,12 +242,6 @@ impl Changes {
     }
 }
 
-fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], RecordError> {
-    let (head, tail) = rest.split_at_checked(len).ok_or(RecordError::Truncated)?;
-    *rest = tail;
-    Ok(head)
-}
-
 fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], RecordError> {
     let (head, tail) = rest.split_first_chunk::<N>().ok_or(RecordError::Truncated)?;
     *rest = tail;
@@ -257,7 +251,7 @@ fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], RecordError> {
 fn read<'a>(rest: &mut &'a [u8]) -> Result<Change<'a>, RecordError> {
     let [kind] = array(rest)?;
     let len = u16::from_le_bytes(array(rest)?);
-    let key = take(rest, len.into())?;
+    let key = rest.split_off(..usize::from(len)).ok_or(RecordError::Truncated)?;
     let fresh = match kind {
         DELETE => return Ok(Change::Delete { key }),
         PUT => false,
@@ -265,7 +259,8 @@ fn read<'a>(rest: &mut &'a [u8]) -> Result<Change<'a>, RecordError> {
         _ => return Err(RecordError::Value("kind of change")),
     };
     let len = u32::from_le_bytes(array(rest)?);
-    Ok(Change::Put { key, value: take(rest, len as usize)?, fresh })
+    let value = rest.split_off(..len as usize).ok_or(RecordError::Truncated)?;
+    Ok(Change::Put { key, value, fresh })
 }
 
 #[cfg(test)]

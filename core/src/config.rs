@@ -10,7 +10,7 @@ mod oidc;
 mod roles;
 mod store;
 
-pub use cidr::{Cidr, CidrError};
+pub use cidr::Cidr;
 pub use cluster::{ClusterConfig, ClusterTlsConfig};
 pub use oidc::{OidcConfig, OidcGrant};
 pub use roles::RolesConfig;

@@ -6,8 +6,7 @@ pub use quota::{FanOut, Quota, RATE_PART_SCALE};
 
 use crate::event::Setting;
 use crate::ids::InboxSeq;
-use crate::limits::INBOX_PUSH_WINDOW;
-use crate::limits::TOPIC_LEVELS_HARD_MAX;
+use crate::limits::{INBOX_PUSH_WINDOW, TOPIC_LEVELS_HARD_MAX};
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -212,6 +211,11 @@ impl TenantSettings {
     pub fn push_window(&self) -> usize {
         usize::from(self.send_maximum.min(InboxSeq::PACKET_IDS)).max(INBOX_PUSH_WINDOW)
     }
+
+    /// The Maximum Packet Size to announce: payload limit plus room for a topic and 64 KiB of properties.
+    pub const fn packet_bytes_max(&self) -> u32 {
+        self.payload_bytes_max.saturating_add(self.topic_bytes_max).saturating_add(65_536 + 16)
+    }
 }
 
 impl Default for TenantSettings {
@@ -321,13 +325,6 @@ const U32_MAX: i64 = u32::MAX as i64;
 
 /// 250 MiB: with the longest topic and 64 KiB of properties a packet stays below MQTT's 268,435,455 bytes.
 const PAYLOAD_MAX: i64 = 250 << 20;
-
-impl TenantSettings {
-    /// The Maximum Packet Size to announce: payload limit plus room for a topic and 64 KiB of properties.
-    pub const fn packet_bytes_max(&self) -> u32 {
-        self.payload_bytes_max.saturating_add(self.topic_bytes_max).saturating_add(65_536 + 16)
-    }
-}
 
 macro_rules! resources {
     ($($(#[$doc:meta])* $variant:ident => $key:ident, $rate:literal;)*) => {

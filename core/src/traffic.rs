@@ -67,39 +67,25 @@ impl Service {
     }
 }
 
-/// An invalid rule or node record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TrafficError(String);
-
-impl fmt::Display for TrafficError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl core::error::Error for TrafficError {}
-
 impl FromStr for Service {
-    type Err = TrafficError;
+    type Err = String;
 
-    fn from_str(name: &str) -> Result<Self, TrafficError> {
-        let unknown = || TrafficError(format!("there are rules for mqtt and retain, and none for {name:?}"));
+    fn from_str(name: &str) -> Result<Self, String> {
+        let unknown = || format!("there are rules for mqtt and retain, and none for {name:?}");
         Self::ALL.into_iter().find(|service| service.name() == name).ok_or_else(unknown)
     }
 }
 
-fn check_group(name: &str) -> Result<(), TrafficError> {
+fn check_group(name: &str) -> Result<(), String> {
     check_name(name, "group", GROUP_BYTES_MAX)
 }
 
-fn check_name(name: &str, kind: &str, bytes_max: usize) -> Result<(), TrafficError> {
+fn check_name(name: &str, kind: &str, bytes_max: usize) -> Result<(), String> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_valid) {
         return Ok(());
     }
-    Err(TrafficError(format!(
-        "{name:?} is not a valid {kind} name: 1 to {bytes_max} letters, digits, '-', '_' and '.'"
-    )))
+    Err(format!("{name:?} is not a valid {kind} name: 1 to {bytes_max} letters, digits, '-', '_' and '.'"))
 }
 
 /// Groups and their weights, in the order of their names.
@@ -124,22 +110,22 @@ impl fmt::Display for Weights {
 }
 
 impl FromStr for Weights {
-    type Err = TrafficError;
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, TrafficError> {
+    fn from_str(text: &str) -> Result<Self, String> {
         let mut weights: Vec<(Box<str>, u8)> = Vec::new();
         for one in text.split_ascii_whitespace() {
             let (group, weight) = one.split_once('=').unwrap_or((one, "1"));
             check_group(group)?;
             let weight = weight.parse().ok().filter(|weight| (1..=WEIGHT_MAX).contains(weight));
-            let weight = weight.ok_or_else(|| TrafficError(format!("{one:?}: a weight is 1 to {WEIGHT_MAX}")))?;
+            let weight = weight.ok_or_else(|| format!("{one:?}: a weight is 1 to {WEIGHT_MAX}"))?;
             if weights.iter().any(|(known, _)| **known == *group) {
-                return Err(TrafficError(format!("{group} is named twice")));
+                return Err(format!("{group} is named twice"));
             }
             weights.push((group.into(), weight));
         }
         if !(1..=GROUPS_MAX).contains(&weights.len()) {
-            return Err(TrafficError(format!("a rule names 1 to {GROUPS_MAX} groups, as in \"blue=9 green=1\"")));
+            return Err(format!("a rule names 1 to {GROUPS_MAX} groups, as in \"blue=9 green=1\""));
         }
         crate::sort::ascending(&mut weights);
         Ok(Self(weights))
@@ -164,35 +150,35 @@ pub struct Place {
 impl Place {
     /// # Errors
     /// If a group name is invalid, or there are too many groups.
-    pub fn check_groups(&self) -> Result<(), TrafficError> {
+    pub fn check_groups(&self) -> Result<(), String> {
         if self.groups.len() > GROUPS_MAX {
-            return Err(TrafficError(format!("a node belongs to at most {GROUPS_MAX} groups")));
+            return Err(format!("a node belongs to at most {GROUPS_MAX} groups"));
         }
         self.groups.iter().try_for_each(|group| check_group(group))
     }
 
     /// # Errors
     /// If the name of the zone is invalid.
-    pub fn check_zone(&self) -> Result<(), TrafficError> {
+    pub fn check_zone(&self) -> Result<(), String> {
         self.zone.iter().try_for_each(|zone| check_name(zone, "zone", ZONE_BYTES_MAX))
     }
 
     /// # Errors
     /// If the name of the host is invalid.
-    pub fn check_host(&self) -> Result<(), TrafficError> {
+    pub fn check_host(&self) -> Result<(), String> {
         self.host.iter().try_for_each(|host| check_name(host, "host", HOST_BYTES_MAX))
     }
 
     /// # Errors
     /// If the reference is empty, too long, or not printable ASCII without spaces.
-    pub fn check_reference(&self) -> Result<(), TrafficError> {
+    pub fn check_reference(&self) -> Result<(), String> {
         let is_valid = |reference: &&str| {
             (1..=REFERENCE_BYTES_MAX).contains(&reference.len())
                 && reference.bytes().all(|byte| byte.is_ascii_graphic())
         };
         let Some(reference) = self.reference.as_deref().filter(|reference| !is_valid(reference)) else { return Ok(()) };
         let problem = "is not where clients reach a node: host:port, without spaces, at most";
-        Err(TrafficError(format!("{reference:?} {problem} {REFERENCE_BYTES_MAX} bytes")))
+        Err(format!("{reference:?} {problem} {REFERENCE_BYTES_MAX} bytes"))
     }
 }
 
@@ -210,10 +196,10 @@ impl fmt::Display for Place {
 }
 
 impl FromStr for Place {
-    type Err = TrafficError;
+    type Err = String;
 
     /// Ignores unknown fields, which a newer version may have added.
-    fn from_str(text: &str) -> Result<Self, TrafficError> {
+    fn from_str(text: &str) -> Result<Self, String> {
         let mut place = Self::default();
         for (name, value) in text.split(' ').filter_map(|part| part.split_once('=')) {
             match name {
@@ -333,7 +319,7 @@ mod tests {
             "green=1  blue=9".parse::<Weights>().map(|weights| weights.to_string()),
             Ok("blue=9 green=1".into())
         );
-        let refused = |text: &str| text.parse::<Weights>().expect_err(text).to_string();
+        let refused = |text: &str| text.parse::<Weights>().expect_err(text);
         assert!(refused("").contains("1 to 8 groups"));
         assert!(refused("blue=0").contains("a weight is 1 to 100"));
         assert!(refused("blue=101").contains("a weight is 1 to 100"));

@@ -152,7 +152,7 @@ fn check_announcement(report: &mut Report<'_, '_>, place: &Place) {
         [("zone", place.check_zone()), ("groups", place.check_groups()), ("server_reference", place.check_reference())];
     for (key, checked) in checks {
         if let Err(problem) = checked {
-            report.refuse(true, &format!("cluster.{key}"), problem.to_string());
+            report.refuse(true, &format!("cluster.{key}"), problem);
         }
     }
     let bytes = place.to_string().len();

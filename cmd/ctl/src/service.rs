@@ -86,7 +86,7 @@ impl ServiceCommand {
 
 impl RuleOptions {
     fn submit(&self, console: &mut Console<'_>, service: &str, groups: BTreeMap<String, u8>) -> Result<(), CtlError> {
-        let service = service.parse::<Service>().map_err(|problem| CtlError::Usage(problem.to_string()))?;
+        let service = service.parse::<Service>().map_err(CtlError::Usage)?;
         let rule = TrafficRule { service: service.name().to_owned(), tenants: self.tenants.clone(), groups };
         print(console, &self.admin.command(route::DirectTraffic, &Body(rule))?)
     }
@@ -94,7 +94,7 @@ impl RuleOptions {
 
 /// Reads groups with their weights, such as `blue=9 green`.
 fn weights(groups: &[String]) -> Result<BTreeMap<String, u8>, CtlError> {
-    let weights = groups.join(" ").parse::<Weights>().map_err(|problem| CtlError::Usage(problem.to_string()))?;
+    let weights = groups.join(" ").parse::<Weights>().map_err(CtlError::Usage)?;
     Ok(weights.iter().map(|(group, weight)| (group.to_string(), weight)).collect())
 }
 

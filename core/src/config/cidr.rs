@@ -12,16 +12,7 @@ pub struct Cidr {
 }
 
 /// Why a text is not a valid network.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CidrError;
-
-impl core::fmt::Display for CidrError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("expected a network such as 10.0.0.0/8 or fd00::/8, or an address")
-    }
-}
-
-impl core::error::Error for CidrError {}
+const EXPECTED: &str = "expected a network such as 10.0.0.0/8 or fd00::/8, or an address";
 
 impl Cidr {
     /// Whether `ip` belongs to the network. An IPv4 address mapped into IPv6 counts as the IPv4 address it is.
@@ -40,18 +31,18 @@ impl Cidr {
 }
 
 impl core::str::FromStr for Cidr {
-    type Err = CidrError;
+    type Err = &'static str;
 
-    fn from_str(text: &str) -> Result<Self, CidrError> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (address, prefix) = match text.split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix.parse::<u8>().map_err(|_| CidrError)?)),
+            Some((address, prefix)) => (address, Some(prefix.parse::<u8>().map_err(|_| EXPECTED)?)),
             None => (text, None),
         };
-        let address: IpAddr = address.parse().map_err(|_| CidrError)?;
+        let address: IpAddr = address.parse().map_err(|_| EXPECTED)?;
         let bits = if address.is_ipv4() { 32 } else { 128 };
         let prefix = prefix.unwrap_or(bits);
         if prefix > bits {
-            return Err(CidrError);
+            return Err(EXPECTED);
         }
         Ok(Self { address, prefix })
     }
@@ -99,7 +90,7 @@ mod tests {
     #[test]
     fn a_text_that_is_no_network_is_refused() {
         for text in ["", "10.0.0.0/33", "::/129", "10.0.0.0/", "10.0.0.0/-1", "host/8", "/8", "10.0.0.0/8/8"] {
-            assert_eq!(text.parse::<Cidr>(), Err(CidrError), "{text:?}");
+            assert_eq!(text.parse::<Cidr>(), Err(EXPECTED), "{text:?}");
         }
     }
 }

@@ -11,7 +11,7 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Nothing;
 use bifro_cluster::View;
 use bifro_core::ids::NodeId;
-use bifro_core::traffic::{Place, Rule, Service, Traffic, TrafficError, Weights};
+use bifro_core::traffic::{Place, Rule, Service, Traffic, Weights};
 use bifro_swim::Key;
 use std::sync::Arc;
 
@@ -49,9 +49,8 @@ pub async fn direct_traffic(local: Arc<Local>, _: Principal, rule: TrafficRule) 
 
 /// Assigns tenants to groups of nodes. Without `groups`, removes the rule.
 async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Answer<String> {
-    let invalid = |error: TrafficError| Problem::malformed(error.to_string());
-    let service: Service = service.parse().map_err(invalid)?;
-    let weights = groups.map(str::parse::<Weights>).transpose().map_err(invalid)?;
+    let service: Service = service.parse().map_err(Problem::malformed)?;
+    let weights = groups.map(str::parse::<Weights>).transpose().map_err(Problem::malformed)?;
     let handle = joined(&state.cluster)?;
     let is_known = known(state).rules.iter().any(|rule| rule.service == service && *rule.prefix == *tenants);
     if weights.is_none() && !is_known {
