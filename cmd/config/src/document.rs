@@ -189,32 +189,29 @@ impl<'t> Document<'t> {
     /// # Errors
     /// A key is unknown, mistyped or missing.
     pub(super) fn read<T: DeserializeOwned>(&self, table: DeTable<'t>) -> Result<T, ConfigErrors> {
-        T::deserialize(toml::de::Deserializer::from(Spanned::new(0..0, table))).map_err(|error| {
-            let span = error.span().unwrap_or_default();
-            let key = self.key_at(&span).map_or_else(String::new, |entry| entry.path.clone());
-            // The parser's message includes the value, which may be a secret.
-            let is_mistyped = error.message().starts_with("invalid type");
-            let problem = match key.rsplit('.').next() {
-                _ if key.contains(".headers") => "write headers = { Name = \"value\" }".to_owned(),
-                Some("password" | "secret") if is_mistyped => "write the value in quotes".to_owned(),
-                _ if is_mistyped => [error.message(), remedy_for_type(error.message())].concat(),
-                _ => error.message().to_owned(),
-            };
-            self.error_at(&span, key, problem).into()
-        })
+        let deserializer = toml::de::Deserializer::from(Spanned::new(0..0, table));
+        T::deserialize(deserializer).map_err(|error| self.explain(&error).into())
+    }
+
+    fn explain(&self, error: &toml::de::Error) -> ConfigError {
+        let span = error.span().unwrap_or_default();
+        let key = self.key_at(&span).map_or_else(String::new, |entry| entry.path.clone());
+        // The parser's message includes the value, which may be a secret.
+        let is_mistyped = error.message().starts_with("invalid type");
+        let problem = match key.rsplit('.').next() {
+            _ if key.contains(".headers") => "write headers = { Name = \"value\" }".to_owned(),
+            Some("password" | "secret") if is_mistyped => "write the value in quotes".to_owned(),
+            _ if is_mistyped => [error.message(), remedy_for_type(error.message())].concat(),
+            _ => error.message().to_owned(),
+        };
+        self.error_at(&span, key, problem)
     }
 
     /// The innermost entry whose key or value contains `span`.
     fn key_at(&self, span: &Range<usize>) -> Option<&KeyInFile> {
         let covers = |range: &Range<usize>| range.start <= span.start && span.end <= range.end && !span.is_empty();
-        let innermost = |entry: &&KeyInFile| {
-            [&entry.key_span, &entry.value_span]
-                .into_iter()
-                .filter(|range| covers(range))
-                .map(|range| range.len())
-                .min()
-        };
-        self.entries.iter().filter(|entry| innermost(entry).is_some()).min_by_key(|entry| innermost(entry))
+        let spans = self.entries.iter().flat_map(|entry| [(&entry.key_span, entry), (&entry.value_span, entry)]);
+        spans.filter(|(range, _)| covers(range)).min_by_key(|(range, _)| range.len()).map(|(_, entry)| entry)
     }
 }
 

@@ -267,11 +267,8 @@ impl Loaded {
 
     /// The configuration in force as TOML, every default spelt out; loading it again gives the same configuration.
     pub fn to_toml(&self) -> String {
-        toml::to_string(&self.printed()).expect("every configuration is a TOML table: a test loads what this prints")
-    }
-
-    fn printed(&self) -> Printed<'_> {
-        Printed { config: &self.config, auth: &self.auth, acl: &self.acl, queues: self.queues.without_secrets() }
+        let queues = self.queues.without_secrets();
+        Printed { config: &self.config, auth: &self.auth, acl: &self.acl, queues }.to_toml()
     }
 
     /// Makes every path relative to the file's directory; absolute paths stay, and `~/` is the home directory.
@@ -315,6 +312,12 @@ struct Printed<'a> {
     acl: &'a AclConfig,
     #[serde(flatten)]
     queues: QueuesConfig,
+}
+
+impl Printed<'_> {
+    fn to_toml(&self) -> String {
+        toml::to_string(self).expect("every configuration is a TOML table: a test loads what this prints")
+    }
 }
 
 /// Adds the location to an error in `[auth]` or `[admin.oidc]`.

@@ -111,12 +111,10 @@ fn spelling(table: &DeTable<'_>, name: &str) -> Result<String, String> {
 /// The built-in listeners. They lack `auth`, so that one that is moved to a public address has to state it.
 fn default_listeners<'t>() -> Spanned<DeValue<'t>> {
     let listeners = NodeConfig::default().listener.into_iter().map(|listener| {
-        let keys = toml::Table::try_from(listener).expect("a listener is a TOML table");
-        let strings = keys.into_iter().filter_map(|(key, value)| {
-            let value = DeValue::String(value.as_str()?.to_owned().into());
-            Some((Spanned::new(0..0, key.into()), Spanned::new(0..0, value)))
-        });
-        Spanned::new(0..0, DeValue::Table(strings.collect()))
+        let bind = listener.bind.map_or_default(|bind| bind.to_string());
+        let strings = [("protocol", listener.protocol.name().to_owned()), ("bind", bind)]
+            .map(|(key, text)| (Spanned::new(0..0, key.into()), Spanned::new(0..0, DeValue::String(text.into()))));
+        Spanned::new(0..0, DeValue::Table(strings.into_iter().collect()))
     });
     Spanned::new(0..0, DeValue::Array(listeners.collect()))
 }

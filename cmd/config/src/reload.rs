@@ -80,9 +80,10 @@ fn with_live_keys(mut config: NodeConfig, new: &NodeConfig) -> NodeConfig {
 
 /// Every value of a configuration under its dotted path; arrays of plain values count as one value.
 fn leaves(printed: &Printed<'_>) -> BTreeMap<String, toml::Value> {
-    let value = toml::Value::try_from(printed).expect("a configuration is a TOML table: print-config relies on it");
+    // By way of the text, because a second serializer would compile the code of all sections again.
+    let table = printed.to_toml().parse().expect("the serializer writes valid TOML");
     let mut out = BTreeMap::new();
-    collect(String::new(), value, &mut out);
+    collect(String::new(), toml::Value::Table(table), &mut out);
     out
 }
 
