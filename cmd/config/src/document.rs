@@ -34,19 +34,11 @@ pub(super) struct Document<'t> {
 }
 
 impl<'t> Document<'t> {
-    /// Parses `text`; `file` names it in errors.
-    ///
-    /// # Errors
-    /// The text is not TOML.
-    pub(super) fn parse(file: &str, text: &'t str) -> Result<Self, ConfigErrors> {
-        Self::parse_with(file, text, Vec::new())
-    }
-
-    /// Parses `text` and applies `overrides` to it.
+    /// Parses `text` and applies `overrides` to it. `file` names it in errors.
     ///
     /// # Errors
     /// The text is not TOML, or an override does not fit it.
-    pub(super) fn parse_with(file: &str, text: &'t str, overrides: Vec<Override<'t>>) -> Result<Self, ConfigErrors> {
+    pub(super) fn parse(file: &str, text: &'t str, overrides: Vec<Override<'t>>) -> Result<Self, ConfigErrors> {
         let tree = DeTable::parse(text).map_err(|error| {
             let line = error.span().map(|span| line_of(text, span.start));
             let problem = format!("{}{}", error.message(), lookalike(text, line));
@@ -66,6 +58,11 @@ impl<'t> Document<'t> {
     /// Every key of the file.
     pub(super) fn entries(&self) -> &[KeyInFile] {
         &self.entries
+    }
+
+    /// Whether the file or a variable sets the key at `path`.
+    pub(super) fn has(&self, path: &str) -> bool {
+        self.entries.iter().any(|entry| entry.path == path)
     }
 
     /// Every key's path and line, in the order of the file.

@@ -4,8 +4,10 @@
 //! rights that the file no longer gives.
 
 use super::Loaded;
+use super::chains::lacks_table;
 use super::error::ConfigError;
-use bifro_access::auth::{ClientIdRule, ProviderKind};
+use bifro_access::auth::ClientIdRule;
+use bifro_access::auth::ProviderKind::{Anonymous, Certificate, Database, Http, Jwt, PasswordFile, Scram};
 use bifro_core::config::{AdminConfig, AuthMethod};
 use bifro_core::limits::FORWARDED_PAYLOAD_MAX;
 use bifro_core::settings::TenantSettings;
@@ -71,17 +73,13 @@ fn check_payloads(report: &mut Report<'_>, table: &str, own: &TenantSettings, in
 fn check_providers(report: &mut Report<'_>) {
     let (auth, chains) = (&report.loaded.auth, report.loaded.auth_chains());
     let has_only_rules = auth.database.as_ref().is_some_and(|it| it.has_rules_for_all_logins());
-    for (name, kind, is_configured) in [
-        ("password_file", ProviderKind::PasswordFile, auth.password_file.is_some()),
-        ("scram", ProviderKind::Scram, auth.scram.is_some()),
-        ("jwt", ProviderKind::Jwt, auth.has_jwt()),
-        ("database", ProviderKind::Database, auth.database.is_some() && !has_only_rules),
-        ("http", ProviderKind::Http, auth.http.is_some()),
-        ("certificate", ProviderKind::Certificate, auth.certificate.is_some()),
-    ] {
-        let is_idle = is_configured && report.loaded.config.roles.mqtt && !chains.iter().any(|it| it.contains(&kind));
-        let problem = format!("checks no client: add \"{name}\" to the key auth of a listener, or remove this table");
-        report.refuse(is_idle, "auth", name, &problem);
+    for kind in [PasswordFile, Scram, Jwt, Database, Http, Certificate] {
+        if lacks_table(auth, kind) || kind == Database && has_only_rules {
+            continue;
+        }
+        let is_idle = report.loaded.config.roles.mqtt && !chains.iter().any(|it| it.contains(&kind));
+        let problem = format!("checks no client: add \"{kind}\" to the key auth of a listener, or remove this table");
+        report.refuse(is_idle, "auth", &kind.to_string(), &problem);
     }
     for jwt in auth.jwt_tables() {
         let fetches_nothing = jwt.jwks_url.is_none() && jwt.issuer_url.is_none();
@@ -111,7 +109,7 @@ fn check_listeners(report: &mut Report<'_>) {
              tls.client_ca and tls.client_auth, or remove the listener",
         );
         let hides_others = auth.anonymous.ignore_credentials == Some(true)
-            && chain.iter().rev().skip(1).any(|kind| *kind == ProviderKind::Anonymous);
+            && chain.iter().rev().skip(1).any(|kind| *kind == Anonymous);
         let problem = "with ignore_credentials, \"anonymous\" admits any password: put it last";
         report.refuse(hides_others, table, "auth", problem);
     }

@@ -143,10 +143,3 @@ fn parse<'t>(variable: &str, kind: Kind, text: &'t str) -> Result<DeValue<'t>, S
     let value = DeValue::parse(text.trim()).ok().map(toml::Spanned::into_inner);
     value.filter(|value| value.type_str() == expected).ok_or_else(|| format!("expected {form}"))
 }
-
-#[cfg(test)]
-impl Environment {
-    pub(super) fn of(variables: &[(&str, &str)]) -> Self {
-        Self(variables.iter().map(|&(name, value)| (name.to_owned(), value.into())).collect())
-    }
-}

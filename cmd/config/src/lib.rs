@@ -170,11 +170,7 @@ impl Loaded {
     /// # Errors
     /// Anything in it is wrong.
     pub fn parse(text: &str, source: Source) -> Result<Self, ConfigErrors> {
-        Self::parse_with(text, source, &Environment::default())
-    }
-
-    fn parse_with(text: &str, source: Source, environment: &Environment) -> Result<Self, ConfigErrors> {
-        Self::parse_leniently(text, source, environment).and_then(Self::unless_broken)
+        Self::parse_leniently(text, source, &Environment::default()).and_then(Self::unless_broken)
     }
 
     fn unless_broken((loaded, broken): (Self, Vec<ConfigError>)) -> Result<Self, ConfigErrors> {
@@ -186,7 +182,7 @@ impl Loaded {
         source: Source,
         environment: &Environment,
     ) -> Result<(Self, Vec<ConfigError>), ConfigErrors> {
-        let mut document = Document::parse_with(&source.to_string(), text, environment.overrides()?)?;
+        let mut document = Document::parse(&source.to_string(), text, environment.overrides()?)?;
         let mut wrong = document.unknown_tables(&TABLES);
         wrong.extend(bounds::check(&document));
         if !wrong.is_empty() {
@@ -205,7 +201,7 @@ impl Loaded {
         broken.extend(auth.check().err().map(|error| auth_error(&document, error)));
         let oidc = config.admin.oidc.as_ref().and_then(|oidc| bifro_access::auth::oidc::check(oidc).err());
         broken.extend(oidc.map(|error| auth_error(&document, error)));
-        let names_ranges = document.entries().iter().any(|one| one.path == "store.ranges");
+        let names_ranges = document.has("store.ranges");
         let lines = Lines::new(document.lines(), document.variables());
         let mut loaded = Self {
             config,

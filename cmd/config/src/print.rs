@@ -10,7 +10,7 @@ impl Loaded {
     /// [`Loaded::to_toml`] with each value's flag, variable, `file:line` or `default` beside it.
     pub fn to_annotated_toml(&self) -> String {
         let text = self.to_toml();
-        let document = Document::parse("", &text).expect("the serializer writes valid TOML");
+        let document = Document::parse("", &text, Vec::new()).expect("the serializer writes valid TOML");
         let mut values = document.value_ends().into_iter().peekable();
         let (mut annotated, mut end) = (String::new(), 0);
         for line in text.split_inclusive('\n') {

@@ -27,16 +27,19 @@ use std::net::SocketAddr;
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// Collects mistakes under their keys.
-struct Report<'d, 't> {
-    document: &'d Document<'t>,
-    errors: Vec<ConfigError>,
+pub(super) struct Report<'d, 't> {
+    pub(super) document: &'d Document<'t>,
+    pub(super) errors: Vec<ConfigError>,
 }
 
 impl Report<'_, '_> {
-    fn refuse(&mut self, when: bool, path: &str, problem: impl Into<String>) {
-        if when {
-            self.errors.push(self.document.error(path, problem));
-        }
+    pub(super) fn refuse(&mut self, when: bool, path: &str, problem: impl Into<String>) {
+        self.add(path, when.then(|| problem.into()));
+    }
+
+    /// Refuses a key if it has a problem.
+    fn add(&mut self, path: &str, problem: Option<String>) {
+        self.errors.extend(problem.map(|problem| self.document.error(path, problem)));
     }
 }
 
@@ -109,9 +112,8 @@ fn check_webhooks(report: &mut Report<'_, '_>, admin: &AdminConfig) {
     report.refuse(!has_url && !admin.webhook_ca_file.is_empty(), "admin.webhook_ca_file", unused);
     report.refuse(!has_url && !admin.webhook_proxy_url.is_empty(), "admin.webhook_proxy_url", unused);
     let known = || EventKind::ALL.iter().map(|kind| kind.name()).chain(["connected", "disconnected"]);
-    if let Some(unknown) = admin.events.iter().find(|name| known().all(|known| known != *name)) {
-        report.refuse(true, "admin.events", format!("{unknown:?} is not a kind of event"));
-    }
+    let unknown = admin.events.iter().find(|name| known().all(|known| known != *name));
+    report.add("admin.events", unknown.map(|name| format!("{name:?} is not a kind of event")));
 }
 
 fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
@@ -135,26 +137,18 @@ fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
     if let Some(advertise) = &cluster.advertise {
         let nowhere = advertise.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
         report.refuse(nowhere, "cluster.advertise", format!("nobody can reach {advertise}"));
-        if let Some(problem) = address_problem(advertise) {
-            report.refuse(true, "cluster.advertise", problem);
-        }
+        report.add("cluster.advertise", address_problem(advertise));
     }
-    if let Some(problem) = cluster.seeds.iter().find_map(|seed| address_problem(seed)) {
-        report.refuse(true, "cluster.seeds", problem);
-    }
+    report.add("cluster.seeds", cluster.seeds.iter().find_map(|seed| address_problem(seed)));
 }
 
 /// The text of a node's record. A record has 512 bytes, and `store.replicas` may change later.
 pub const PLACE_BYTES_MAX: usize = 490;
 
 fn check_announcement(report: &mut Report<'_, '_>, place: &Place) {
-    let checks =
-        [("zone", place.check_zone()), ("groups", place.check_groups()), ("server_reference", place.check_reference())];
-    for (key, checked) in checks {
-        if let Err(problem) = checked {
-            report.refuse(true, &format!("cluster.{key}"), problem);
-        }
-    }
+    report.add("cluster.zone", place.check_zone().err());
+    report.add("cluster.groups", place.check_groups().err());
+    report.add("cluster.server_reference", place.check_reference().err());
     let bytes = place.to_string().len();
     let problem = format!(
         "the zone, the groups and server_reference take {bytes} bytes, but at most {PLACE_BYTES_MAX}: use shorter names"
@@ -210,16 +204,14 @@ fn check_websocket(report: &mut Report<'_, '_>, at: &str, listener: &ListenerCon
     }
     let is_part = |byte: u8| byte.is_ascii_graphic() && byte != b'?' && byte != b'#';
     let is_path = |text: &str| text.starts_with('/') && text.bytes().all(is_part);
-    if let Some(wrong) = listener.ws_path.as_ref().filter(|text| !is_path(text)) {
-        report.refuse(true, &path, format!("{wrong:?} is not an absolute URL path"));
-    }
+    let wrong = listener.ws_path.as_ref().filter(|text| !is_path(text));
+    report.add(&path, wrong.map(|text| format!("{text:?} is not an absolute URL path")));
     let is_origin = |text: &str| {
         let place = text.split_once("://").map_or("", |(_, place)| place);
         matches!(text, "*" | "null") || !place.is_empty() && !place.contains('/')
     };
-    if let Some(wrong) = listener.ws_origins.iter().find(|text| !is_origin(text)) {
-        report.refuse(true, &origins, format!("{wrong:?} is not of the form \"https://example.com\""));
-    }
+    let wrong = listener.ws_origins.iter().find(|text| !is_origin(text));
+    report.add(&origins, wrong.map(|text| format!("{text:?} is not of the form \"https://example.com\"")));
     let admits_any = listener.ws_origins.iter().any(|text| matches!(text.as_str(), "*" | "null"));
     report.refuse(
         admits_any && listener.verifies_clients(),
@@ -245,18 +237,9 @@ fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, 
         &key,
         "\"configured\" cannot be combined with other methods, except with \"users\" before it",
     );
-    let missing = listener.auth.iter().find_map(|method| match method {
-        AuthMethod::PasswordFile if auth.password_file.is_none() => Some("password_file"),
-        AuthMethod::Scram if auth.scram.is_none() => Some("scram"),
-        AuthMethod::Jwt if !auth.has_jwt() => Some("jwt"),
-        AuthMethod::Database if auth.database.is_none() => Some("database"),
-        AuthMethod::Http if auth.http.is_none() => Some("http"),
-        AuthMethod::Certificate if auth.certificate.is_none() => Some("certificate"),
-        _ => None,
-    });
-    if let Some(name) = missing {
-        report.refuse(true, &key, format!("names \"{name}\", but there is no [auth.{name}]"));
-    }
+    let chain = chains::of(listener, auth);
+    let missing = chain.iter().find(|kind| chains::lacks_table(auth, **kind));
+    report.add(&key, missing.map(|name| format!("names \"{name}\", but there is no [auth.{name}]")));
     report.refuse(
         listener.auth.contains(&AuthMethod::Certificate) && !listener.verifies_clients(),
         &key,
@@ -264,7 +247,7 @@ fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, 
     );
     let has_only_rules = auth.database.as_ref().is_some_and(|it| it.user_query.is_empty());
     report.refuse(
-        has_only_rules && chains::of(listener, auth) == [ProviderKind::Database],
+        has_only_rules && chain == [ProviderKind::Database],
         &key,
         "admits nobody, because auth.database.user_query is missing: write that query, or name another provider",
     );
@@ -272,16 +255,14 @@ fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, 
         it.user != CertificateField::CommonName || it.tenant_from.is_some() || !it.tenant_ca.is_empty()
     });
     report.refuse(
-        listener.proxy_certificate && needs_more && chains::of(listener, auth).contains(&ProviderKind::Certificate),
+        listener.proxy_certificate && needs_more && chain.contains(&ProviderKind::Certificate),
         &format!("{at}.proxy_certificate"),
         "a proxy reports only the Common Name, but user, tenant_from or tenant_ca in [auth.certificate] needs more",
     );
 }
 
 fn check_tenant_choice(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig) {
-    if let Some(Err(problem)) = listener.tenant.as_deref().map(tenant::check_name) {
-        report.refuse(true, &format!("{at}.tenant"), problem);
-    }
+    report.add(&format!("{at}.tenant"), listener.tenant.as_deref().and_then(|name| tenant::check_name(name).err()));
     let (key, names) = (format!("{at}.tenant_by_server_name"), &listener.tenant_by_server_name);
     let learns_names = listener.protocol.is_tls() || listener.proxy_protocol;
     report.refuse(!names.is_empty() && !learns_names, &key, "only TLS and proxy_protocol carry a server name");
@@ -290,9 +271,7 @@ fn check_tenant_choice(report: &mut Report<'_, '_>, at: &str, listener: &Listene
     for (name, tenant) in names {
         let problem = format!("{name:?} must be a host name in lower case, without a port or a wildcard");
         report.refuse(!name.split('.').all(is_label), &key, problem);
-        if let Err(problem) = tenant::check_name(tenant) {
-            report.refuse(true, &key, problem);
-        }
+        report.add(&key, tenant::check_name(tenant).err());
     }
     report.refuse(
         listener.tenants_share_credentials && listener.tenant.is_none() && names.is_empty(),
@@ -369,13 +348,8 @@ fn check_tenant(report: &mut Report<'_, '_>, at: &str, tenant: &TenantConfig) {
         format!("{low} is above session_expiry_max_s = {high}"),
     );
     for subscription in &tenant.settings.auto_subscribe {
-        if let Some(problem) = subscription_problem(subscription) {
-            report.refuse(
-                true,
-                &format!("{at}.auto_subscribe"),
-                format!("topic = {:?}: {problem}", subscription.topic),
-            );
-        }
+        let problem = subscription_problem(subscription).map(|it| format!("topic = {:?}: {it}", subscription.topic));
+        report.add(&format!("{at}.auto_subscribe"), problem);
     }
     let is_topic = |sample: String| sample.is_empty() || check_name(&sample, &PATTERN_LIMITS).is_ok();
     report.refuse(

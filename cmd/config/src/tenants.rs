@@ -37,8 +37,7 @@ fn merge<'t>(
         let merged = match base.remove(&key) {
             Some(below) if key.get_ref() == "quota" => {
                 let span = value.span();
-                let below = document.expect_table("tenant_defaults.quota", below)?;
-                let mut quota = below;
+                let mut quota = document.expect_table("tenant_defaults.quota", below)?;
                 quota.extend(document.expect_table(&format!("{path}.quota"), value)?);
                 toml::Spanned::new(span, toml::de::DeValue::Table(quota))
             }

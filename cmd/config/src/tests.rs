@@ -12,6 +12,12 @@ use bifro_core::roles::Roles;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+impl Environment {
+    pub(super) fn of(variables: &[(&str, &str)]) -> Self {
+        Self::from_variables(variables.iter().map(|&(name, value)| (name.into(), value.into())))
+    }
+}
+
 fn load(text: &str) -> Result<Loaded, ConfigErrors> {
     Loaded::parse(text, Source::Defaults)
 }
@@ -43,7 +49,7 @@ fn uncommented_reference() -> String {
 /// Keys without array indexes and tenants' names.
 fn key_set(loaded: &Loaded) -> BTreeSet<String> {
     let text = loaded.to_toml();
-    let document = Document::parse("printed", &text).expect("what is printed parses");
+    let document = Document::parse("printed", &text, Vec::new()).expect("what is printed parses");
     document.entries().iter().map(|entry| entry.pattern.clone()).collect()
 }
 
@@ -114,7 +120,7 @@ fn the_reference_is_the_default() {
 #[test]
 fn the_reference_names_every_key() {
     let text = uncommented_reference();
-    let document = Document::parse("reference", &text).expect("it is in order");
+    let document = Document::parse("reference", &text, Vec::new()).expect("it is in order");
     let named: BTreeSet<String> = document.entries().iter().map(|entry| entry.pattern.clone()).collect();
     for key in key_set(&everything()) {
         // Alternatives to a key that is shown stand in the text above it.
@@ -128,7 +134,7 @@ fn the_reference_names_every_key() {
 fn every_number_has_a_bound_that_its_default_keeps_and_the_reference_states() {
     let config = NodeConfig { cluster: Some(ClusterConfig::default()), ..NodeConfig::default() };
     let text = toml::to_string(&config).expect("a configuration is a table");
-    let document = Document::parse("defaults", &text).expect("what is printed parses");
+    let document = Document::parse("defaults", &text, Vec::new()).expect("what is printed parses");
     let mut numbers = BTreeSet::new();
     for entry in document.entries() {
         let Some(value) = entry.integer else { continue };

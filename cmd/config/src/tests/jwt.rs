@@ -68,7 +68,9 @@ fn listed_issuers_are_enough_for_a_listener_and_their_files_are_relative() {
 #[test]
 fn variables_set_issuers_and_claims_and_are_named_in_print_and_in_errors() {
     let text = format!("{ACME}required_claims = {{ 'realm.roles' = 'a', level = [1, true] }}");
-    let with = |variables: &[(&str, &str)]| Loaded::parse_with(&text, Source::Defaults, &Environment::of(variables));
+    let with = |variables: &[(&str, &str)]| {
+        Loaded::parse_leniently(&text, Source::Defaults, &Environment::of(variables)).and_then(Loaded::unless_broken)
+    };
     let loaded = with(&[
         ("BIFRO_AUTH__JWT_ISSUER__0__REQUIRED_CLAIMS__REALM_ROLES", "b"),
         ("BIFRO_AUTH__JWT_ISSUER__0__REQUIRED_CLAIMS__deviceId", "%c"),
