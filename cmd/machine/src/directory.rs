@@ -1,6 +1,6 @@
 //! Who can write to a data directory, and why this process cannot.
 
-use rustix::fs::Access;
+use rustix::fs::{Access, access};
 use rustix::process::{getegid, geteuid};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ pub fn nearest_existing(dir: &Path) -> PathBuf {
 pub fn obstacle(dir: &Path) -> Option<String> {
     let existing = nearest_existing(dir);
     let problem = if existing.is_dir() {
-        let refused = access(&existing, libc::W_OK | libc::X_OK).err().map(|error| (existing, error));
+        let refused = access(&existing, Access::WRITE_OK | Access::EXEC_OK).err().map(|error| (existing, error.into()));
         let (path, error) = refused.or_else(|| WRITTEN.iter().find_map(|name| first_unwritable(dir.join(name))))?;
         explain(dir, &path, &error)
     } else {
@@ -57,7 +57,7 @@ pub fn obstacle(dir: &Path) -> Option<String> {
 
 /// Searches `path` and everything below it: one start as root leaves files that the usual user cannot write.
 fn first_unwritable(path: PathBuf) -> Option<(PathBuf, io::Error)> {
-    match access(&path, libc::R_OK | libc::W_OK) {
+    match access(&path, Access::READ_OK | Access::WRITE_OK).map_err(io::Error::from) {
         Err(error) if error.kind() == io::ErrorKind::NotFound || path.ends_with("lost+found") => None,
         Err(error) => Some((path, error)),
         Ok(()) if path.is_symlink() => None,
@@ -90,11 +90,6 @@ fn explain(dir: &Path, path: &Path, error: &io::Error) -> String {
         }
         _ => format!("{}: {error}", path.display()),
     }
-}
-
-/// access(2): whether this process may use `path` in the ways that `mode` lists.
-pub fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
-    Ok(rustix::fs::access(path, Access::from_bits_retain(mode.cast_unsigned()))?)
 }
 
 /// Makes root the user that owns `dir`, for good. Then it sees what the node sees, and the node can use its files.

@@ -2,11 +2,11 @@
 
 use super::{Report, Verdict};
 use bifro_core::config::{ClusterConfig, NodeConfig};
-use bifro_machine::directory;
 use bifro_machine::network::{bind_remedy, look_up};
 use bifro_store::host::random;
 use bifro_transport::links::socket_buffer_warning;
 use bifro_transport::ring::listener_tcp;
+use rustix::fs::{Access, access};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::FileTypeExt;
@@ -60,7 +60,7 @@ fn socket_path(path: &Path) -> io::Result<()> {
     if UnixStream::connect(path).is_ok() {
         return Err(ErrorKind::AddrInUse.into());
     }
-    directory::access(&path.with_file_name("."), libc::W_OK | libc::X_OK)
+    Ok(access(path.with_file_name("."), Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
 /// The membership port, and one after it for each shard.
