@@ -36,13 +36,14 @@ impl ClusterArgs {
         if let Some(Command::Rebalance(args)) = &self.command {
             return args.run(console, &self.admin, self.json);
         }
+        let endpoint = self.admin.open()?;
         if let Some(Command::FinishUpgrade) = self.command {
-            let body = self.admin.open()?.send(route::FinishUpgrade, &Query(Nothing {}))?;
-            let Done { detail } = self.admin.read("outcome", &body)?;
+            let body = endpoint.send(route::FinishUpgrade, &Query(Nothing {}))?;
+            let Done { detail } = endpoint.parse(&body)?;
             return print(console, &format!("{}\n", if self.json { body } else { detail }));
         }
-        let body = self.admin.open()?.send(route::ListNodes, &Query(NodesQuery::default()))?;
-        let page = read(&self.admin, &body)?;
+        let body = endpoint.send(route::ListNodes, &Query(NodesQuery::default()))?;
+        let page = endpoint.parse(&body)?;
         if self.json {
             print(console, &format!("{body}\n"))?;
             return check_answered(&page, &[]);
@@ -68,16 +69,12 @@ pub(crate) fn check_answered(page: &ClusterPage, also_silent: &[String]) -> Resu
 
 /// Fetches the ranges from an admin endpoint.
 pub(crate) fn ranges(admin: &Admin) -> Result<RangesPage, CtlError> {
-    admin.read("list of ranges", &admin.open()?.send(ListRanges, &Query(Nothing {}))?)
+    admin.open()?.call(ListRanges, &Query(Nothing {}))
 }
 
 /// Fetches the cluster's membership from an admin endpoint.
 pub(crate) fn page(admin: &Admin) -> Result<ClusterPage, CtlError> {
-    read(admin, &admin.open()?.send(route::ListNodes, &Query(NodesQuery::default()))?)
-}
-
-fn read(admin: &Admin, body: &str) -> Result<ClusterPage, CtlError> {
-    admin.read("list of nodes", body)
+    admin.open()?.call(route::ListNodes, &Query(NodesQuery::default()))
 }
 
 pub(crate) fn print(console: &mut Console<'_>, text: &str) -> Result<(), CtlError> {
@@ -88,10 +85,7 @@ fn table(page: &ClusterPage) -> String {
     let Some(local) = &page.local else {
         return "this node is alone: its configuration has no [cluster]\n".to_owned();
     };
-    let mut text = match &page.cluster {
-        Some(cluster) => format!("cluster {cluster}\n"),
-        None => String::new(),
-    };
+    let mut text = page.cluster.as_ref().map_or_default(|cluster| format!("cluster {cluster}\n"));
     text +=
         &line(["NODE", "ADDRESS", "STATUS", "HEALTH", "STARTS", "SHARDS", "LEADS", "REPLICAS", "CONNECTIONS", "ROLES"]);
     for node in &page.nodes {

@@ -12,6 +12,7 @@ use bifro_core::timing::api::CTL_TIMEOUT;
 use clap::Args;
 use reqwest::{Method, Response, Url};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -32,6 +33,16 @@ pub(crate) struct Admin {
     pub(crate) key: Option<String>,
 }
 
+// The options of a command that only shows something. A doc comment would replace the command's own.
+#[derive(Debug, Args)]
+pub(crate) struct View {
+    #[command(flatten)]
+    pub(crate) admin: Admin,
+    /// Print JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
 /// `bifroctl.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -49,20 +60,16 @@ impl Settings {
     fn load() -> Result<Self, CtlError> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         let directory = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")? + "/.config"));
+        let path = directory.map(|directory| PathBuf::from(directory).join("bifroctl.toml"));
         let mut settings = Self::default();
-        if let Some(path) =
-            directory.map(|directory| PathBuf::from(directory).join("bifroctl.toml")).filter(|path| path.exists())
-        {
+        if let Some(path) = path.filter(|path| path.exists()) {
             let text = bifro_transport::files::read_text(&path, 64 << 10);
             let text = text.map_err(|fault| CtlError::Usage(format!("{}: {}", fault.path, fault.problem)))?;
             // The parser's own message would quote the line, which may hold the key.
             settings = toml::from_str(&text).map_err(|error| {
                 let line = error.span().map_or(1, |span| text[..span.start].split('\n').count());
-                CtlError::Usage(format!(
-                    "{}:{line}: {}; write `url = \"…\"` and `key = \"…\"`",
-                    path.display(),
-                    error.message()
-                ))
+                let advice = "write `url = \"…\"` and `key = \"…\"`";
+                CtlError::Usage(format!("{}:{line}: {}; {advice}", path.display(), error.message()))
             })?;
         }
         Ok(Self {
@@ -76,8 +83,8 @@ impl Settings {
 }
 
 /// The path of a route, with a query.
-pub(crate) fn target<E: Route>(query: &str) -> String {
-    format!("{PREFIX}{}?{query}", E::PATH).trim_end_matches('?').to_owned()
+pub(crate) fn target(path: &str, query: &str) -> String {
+    format!("{PREFIX}{path}?{query}").trim_end_matches('?').to_owned()
 }
 
 /// An admin endpoint.
@@ -128,14 +135,7 @@ impl Admin {
 
     /// Calls a route that carries out a command, and returns the outcome as a line of text.
     pub(crate) fn command<E: Route<Answer = Done>>(&self, route: E, request: &E::Request) -> Result<String, CtlError> {
-        let Done { detail } = self.read("result", &self.open()?.send(route, request)?)?;
-        Ok(detail + "\n")
-    }
-
-    /// Parses an answer in JSON, which is to be `what`.
-    pub(crate) fn read<T: serde::de::DeserializeOwned>(&self, what: &str, body: &str) -> Result<T, CtlError> {
-        serde_json::from_str(body)
-            .or_else(|error| Err(self.open()?.fault(format!("its answer is not a {what} ({error})"))))
+        Ok(self.open()?.call(route, request)?.detail + "\n")
     }
 }
 
@@ -187,17 +187,14 @@ impl Endpoint {
         last_id: Option<&str>,
     ) -> Result<Response, CtlError> {
         let request = |client: &reqwest::Client| {
-            let request = client.request(method.clone(), format!("{}{path}", self.base)).body(body.to_owned());
-            let bearer = self.key.as_ref().map(|key| format!("Bearer {key}"));
-            let headers = [
-                ("host", self.is_direct.then_some("localhost")),
-                ("authorization", bearer.as_deref()),
-                ("last-event-id", last_id),
-            ];
-            headers
-                .into_iter()
-                .filter_map(|(name, value)| Some((name, value?)))
-                .fold(request, |request, (name, value)| request.header(name, value))
+            let mut request = client.request(method.clone(), format!("{}{path}", self.base)).body(body.to_owned());
+            if self.is_direct {
+                request = request.header("host", "localhost");
+            }
+            if let Some(key) = &self.key {
+                request = request.header("authorization", format!("Bearer {key}"));
+            }
+            if let Some(id) = last_id { request.header("last-event-id", id) } else { request }
         };
         let response = if method == Method::POST {
             self.wait(self.caller.send_once(request)).map_err(|error| match error {
@@ -255,8 +252,24 @@ impl Endpoint {
 
     /// Calls a route of the API, and returns its answer as text.
     pub(crate) fn send<E: Route>(&self, _: E, request: &E::Request) -> Result<String, CtlError> {
-        let Encoded { query, body } = request.encode();
-        self.fetch(E::METHOD, &target::<E>(&query), &body)
+        self.send_encoded(E::METHOD, E::PATH, request.encode())
+    }
+
+    fn send_encoded(&self, method: Method, path: &str, Encoded { query, body }: Encoded) -> Result<String, CtlError> {
+        self.fetch(method, &target(path, &query), &body)
+    }
+
+    /// Calls a route of the API, and parses its answer.
+    pub(crate) fn call<E: Route>(&self, route: E, request: &E::Request) -> Result<E::Answer, CtlError> {
+        self.parse(&self.send(route, request)?)
+    }
+
+    pub(crate) fn parse<T: DeserializeOwned>(&self, answer: &str) -> Result<T, CtlError> {
+        serde_json::from_str(answer).map_err(|error| self.not_understood(&error))
+    }
+
+    fn not_understood(&self, error: &serde_json::Error) -> CtlError {
+        self.fault(format!("its answer is not understood ({error})"))
     }
 
     /// Sends a request, and returns the whole answer.

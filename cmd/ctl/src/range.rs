@@ -2,13 +2,13 @@
 
 use super::Console;
 use super::cluster::{self, check_answered, print, ranges};
-use super::endpoint::Admin;
+use super::endpoint::{Admin, View};
 use super::error::CtlError;
 use super::node::parse_node_id;
 use bifro_api_types::ranges::{Leaderless, Leadership, RangePage, RangesPage, Recovery, route};
 use bifro_api_types::request::Body;
 use bifro_core::ids::{RangeId, RangeKind};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Subcommand, ValueEnum};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RangeCommand {
@@ -21,14 +21,14 @@ pub(crate) enum RangeCommand {
         #[arg(long, value_enum)]
         kind: Option<Kind>,
         #[command(flatten)]
-        from: Endpoint,
+        from: View,
     },
     /// Show one range with its replicas.
     Show {
         /// As `bifroctl range list` names it: inbox:7.
         range: String,
         #[command(flatten)]
-        from: Endpoint,
+        from: View,
     },
     /// Transfer the leadership of a range to another voter. It stays there until a node joins or leaves.
     Lead {
@@ -66,15 +66,6 @@ pub(crate) enum Kind {
     Retain,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct Endpoint {
-    #[command(flatten)]
-    admin: Admin,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
-}
-
 impl RangeCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match self {
@@ -85,7 +76,7 @@ impl RangeCommand {
                     let is_of_kind = kind.is_none_or(|kind| range.kind == kind.name());
                     is_of_kind && node.as_ref().is_none_or(|node| range.replicas.iter().any(|one| one.node == *node))
                 });
-                from.print(console, &page, table)
+                show(console, from, &page, table)
             }
             Self::Show { range, from } => {
                 let name = parse_range(range)?;
@@ -95,7 +86,7 @@ impl RangeCommand {
                     let silent = if page.silent.is_empty() { "" } else { " that answers" };
                     return Err(CtlError::NotFound(format!("no node{silent} has a replica of {name}")));
                 }
-                from.print(console, &page, details)
+                show(console, from, &page, details)
             }
             Self::Lead { range, node, admin } => {
                 let leadership = Leadership { range: parse_range(range)?, node: parse_node_id(node)? };
@@ -103,10 +94,8 @@ impl RangeCommand {
             }
             Self::Recover { range, accept_loss, admin, .. } => {
                 let range = range.as_deref().map_or(Ok("all".to_owned()), parse_range)?;
-                print(
-                    console,
-                    &admin.command(route::RecoverRange, &Body(Recovery { range, accept_loss: *accept_loss }))?,
-                )
+                let recovery = Recovery { range, accept_loss: *accept_loss };
+                print(console, &admin.command(route::RecoverRange, &Body(recovery))?)
             }
         }
     }
@@ -121,22 +110,20 @@ impl Kind {
     }
 }
 
-impl Endpoint {
-    fn print(
-        &self,
-        console: &mut Console<'_>,
-        page: &RangesPage,
-        text: fn(&RangesPage) -> String,
-    ) -> Result<(), CtlError> {
-        let shown = if self.json {
-            serde_json::to_string(page).expect("strings and numbers are JSON") + "\n"
-        } else {
-            let silent: String = page.silent.iter().map(|node| format!("{node} does not answer\n")).collect();
-            text(page) + &silent
-        };
-        print(console, &shown)?;
-        check_answered(&cluster::page(&self.admin)?, &page.silent)
-    }
+fn show(
+    console: &mut Console<'_>,
+    view: &View,
+    page: &RangesPage,
+    text: fn(&RangesPage) -> String,
+) -> Result<(), CtlError> {
+    let shown = if view.json {
+        serde_json::to_string(page).expect("strings and numbers are JSON") + "\n"
+    } else {
+        let silent: String = page.silent.iter().map(|node| format!("{node} does not answer\n")).collect();
+        text(page) + &silent
+    };
+    print(console, &shown)?;
+    check_answered(&cluster::page(&view.admin)?, &page.silent)
 }
 
 /// Validates a range name and returns its canonical form.
@@ -148,18 +135,10 @@ fn parse_range(range: &str) -> Result<String, CtlError> {
 fn table(page: &RangesPage) -> String {
     let mut text = line(["RANGE", "LEADER", "TERM", "COMMITTED", "SESSIONS", "MESSAGES", "VOTERS"], "HEALTH");
     for range in &page.ranges {
-        text += &line(
-            [
-                &range.range,
-                range.leader.as_deref().unwrap_or("-"),
-                &range.term.to_string(),
-                &range.committed.to_string(),
-                &count(range.sessions),
-                &count(range.messages),
-                &voters(range),
-            ],
-            &range.health,
-        );
+        let (leader, voters) = (range.leader.as_deref().unwrap_or("-"), voters(range));
+        let [term, committed, sessions, messages] =
+            [Some(range.term), Some(range.committed), range.sessions, range.messages].map(count);
+        text += &line([&range.range, leader, &term, &committed, &sessions, &messages, &voters], &range.health);
     }
     text + &page.leaderless.as_ref().map_or_default(outage)
 }

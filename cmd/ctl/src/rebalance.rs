@@ -34,7 +34,7 @@ impl RebalanceArgs {
             progress.note("the rebalance goes on if you interrupt this command; --cancel ends it");
         }
         let rebalance = loop {
-            let rebalance: Rebalance = admin.read("rebalance", &body)?;
+            let rebalance: Rebalance = endpoint.parse(&body)?;
             if self.no_wait || rebalance.state != RebalanceState::Running {
                 break rebalance;
             }

@@ -2,7 +2,7 @@
 
 use super::Console;
 use super::cluster::{check_answered, page, print};
-use super::endpoint::Admin;
+use super::endpoint::{Admin, View};
 use super::error::CtlError;
 use bifro_api_types::cluster::{LoadPage, NodePage, PlacePage, RulePage, TrafficPage, TrafficRule, route};
 use bifro_api_types::request::{Body, Nothing, Query};
@@ -15,21 +15,9 @@ use std::collections::BTreeMap;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
     /// Show the services of all current nodes, with the state of each.
-    List {
-        #[command(flatten)]
-        admin: Admin,
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    List(View),
     /// Show which groups serve which tenants, and the groups of each node.
-    Traffic {
-        #[command(flatten)]
-        admin: Admin,
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    Traffic(View),
     /// Assign tenants to groups of nodes, cluster-wide. Clients on other nodes are redirected gradually.
     Direct {
         /// mqtt: the nodes that serve clients; retain: the nodes that answer lookups from nodes without retained
@@ -71,12 +59,11 @@ struct Row<'a> {
 impl ServiceCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match self {
-            Self::List { admin, json } => list(console, admin, *json),
-            Self::Traffic { admin, json } => {
-                let body = admin.open()?.send(route::ListTraffic, &Query(Nothing {}))?;
-                let text =
-                    if *json { format!("{body}\n") } else { traffic(&admin.read("list of traffic rules", &body)?) };
-                print(console, &text)
+            Self::List(View { admin, json }) => list(console, admin, *json),
+            Self::Traffic(View { admin, json }) => {
+                let endpoint = admin.open()?;
+                let body = endpoint.send(route::ListTraffic, &Query(Nothing {}))?;
+                print(console, &if *json { format!("{body}\n") } else { traffic(&endpoint.parse(&body)?) })
             }
             Self::Direct { service, groups, rule } => rule.submit(console, service, weights(groups)?),
             Self::Undirect { service, rule } => rule.submit(console, service, BTreeMap::new()),
@@ -139,13 +126,8 @@ fn rows(node: &NodePage) -> Vec<Row<'_>> {
         "alive" if node.health != "well" => &node.health,
         status => status,
     };
-    let services = Roles::NAMED.into_iter().map(|(service, _)| Row {
-        node: &node.id,
-        status,
-        service,
-        state: state(node, service),
-    });
-    services.collect()
+    let row = |(service, _)| Row { node: &node.id, status, service, state: state(node, service) };
+    Roles::NAMED.map(row).into()
 }
 
 /// The state of a service. It is unknown if the node does not respond.

@@ -50,7 +50,7 @@ struct Cluster<'a> {
 
 impl Cluster<'_> {
     fn examine(&mut self, is_named: bool) -> Result<(), CtlError> {
-        let status = self.call(ShowStatus, &Query(Nothing {}))?;
+        let status = self.endpoint.call(ShowStatus, &Query(Nothing {}))?;
         if status.version == RELEASE && !is_named {
             return Ok(());
         }
@@ -72,11 +72,6 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    fn call<E: Route>(&self, route: E, request: &E::Request) -> Result<E::Answer, CtlError> {
-        let answer = serde_json::from_str(&self.endpoint.send(route, request)?);
-        answer.map_err(|error| self.endpoint.fault(format!("its answer is not understood ({error})")))
-    }
-
     /// Fails if the list is incomplete.
     fn for_each<E, Q: Clone, T>(&self, route: E, query: &Q, mut visit: impl FnMut(T)) -> Result<(), CtlError>
     where
@@ -84,7 +79,7 @@ impl Cluster<'_> {
     {
         let mut cursor = None;
         loop {
-            let page = self.call(route, &Paged(query.clone(), Paging { limit: Some(LIMIT_MAX), cursor }))?;
+            let page = self.endpoint.call(route, &Paged(query.clone(), Paging { limit: Some(LIMIT_MAX), cursor }))?;
             if let Some(gap) = page.unanswered.into_iter().next() {
                 return Err(self.endpoint.fault(gap.reason));
             }
@@ -201,7 +196,7 @@ impl Cluster<'_> {
             action: AccessAction::Subscribe,
             topic: format!("{WORKER_PREFIX}{queue}"),
         };
-        let decision = self.call(CheckAccess, &Query(query))?;
+        let decision = self.endpoint.call(CheckAccess, &Query(query))?;
         let line = decision.decided_by.rsplit_once(':').and_then(|(_, line)| line.parse().ok());
         let rule = match line {
             Some(line) => self.line_of_file(line),

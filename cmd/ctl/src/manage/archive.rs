@@ -4,12 +4,10 @@
 //! show.
 
 use crate::error::CtlError;
-use bifro_api_types::backup::{
-    BAN_RECORDS, KEY_RECORDS, LATE_FORMAT, RULE_RECORDS, RestoredPage, USAGE_RECORDS, USER_RECORDS,
-};
+use bifro_api_types::backup::{BAN_RECORDS, KEY_RECORDS, LATE_FORMAT, RULE_RECORDS, USAGE_RECORDS, USER_RECORDS};
 use bifro_core::ids::hex;
 use ring::digest::{Context, SHA256};
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -147,10 +145,8 @@ impl Contents {
 impl fmt::Display for Contents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { sessions, subscriptions, queued, retained, settings, bans, keys, .. } = self;
-        write!(
-            f,
-            "{sessions} sessions, {subscriptions} subscriptions, {queued} queued and {retained} retained messages, "
-        )?;
+        write!(f, "{sessions} sessions, {subscriptions} subscriptions, ")?;
+        write!(f, "{queued} queued and {retained} retained messages, ")?;
         if self.delayed > 0 {
             write!(f, "{} delayed messages, ", self.delayed)?;
         }
@@ -207,13 +203,11 @@ impl<W: Write> Writer<W> {
 
 /// The cluster of a backup. `None` if its first line does not name one, or cannot be read.
 pub(super) fn cluster_of(file: &Path) -> Option<String> {
-    let mut line = String::new();
-    BufReader::new(File::open(file).ok()?).take(LINE_BYTES_MAX).read_line(&mut line).ok()?;
-    serde_json::from_str::<Header>(serde_json::from_str::<Line<'_>>(&line).ok()?.data.get()).ok()?.cluster
+    data_at::<Header>(file, 0).ok()?.cluster
 }
 
-/// Reads a page again that [`read`] has checked.
-pub(super) fn page_at(file: &Path, offset: u64) -> io::Result<RestoredPage> {
+/// The data of the line that begins at `offset`. Only [`read`] checks it.
+pub(super) fn data_at<T: DeserializeOwned>(file: &Path, offset: u64) -> io::Result<T> {
     let (mut from, mut line) = (BufReader::new(File::open(file)?), String::new());
     from.seek(SeekFrom::Start(offset))?;
     from.take(LINE_BYTES_MAX).read_line(&mut line)?;
@@ -223,8 +217,8 @@ pub(super) fn page_at(file: &Path, offset: u64) -> io::Result<RestoredPage> {
 /// Checks a backup, and passes each page to `take`, with the offset of its line and what has come before it.
 pub(super) fn read(
     name: &str,
-    mut from: impl BufRead,
-    mut take: impl FnMut(&str, u64, &Contents) -> Result<(), CtlError>,
+    from: &mut dyn BufRead,
+    take: &mut dyn FnMut(&str, u64, &Contents) -> Result<(), CtlError>,
 ) -> Result<Contents, CtlError> {
     let (mut checksum, mut contents, mut bytes) = (String::new(), Contents::default(), Vec::new());
     let mut offset = 0;
@@ -233,13 +227,10 @@ pub(super) fn read(
         let damaged = || refuse("the backup is damaged here: use another copy");
         offset += bytes.len() as u64;
         bytes.clear();
-        from.by_ref()
-            .take(LINE_BYTES_MAX)
-            .read_until(b'\n', &mut bytes)
-            .map_err(|error| refuse(&format!("cannot be read ({error})")))?;
-        let line = serde_json::from_slice::<Line<'_>>(&bytes)
-            .ok()
-            .filter(|line| (line.kind == Kind::BifroUringBackup) == (number == 1));
+        let read = Read::take(&mut *from, LINE_BYTES_MAX).read_until(b'\n', &mut bytes);
+        read.map_err(|error| refuse(&format!("cannot be read ({error})")))?;
+        let line = str::from_utf8(&bytes).ok().and_then(|text| serde_json::from_str::<Line<'_>>(text).ok());
+        let line = line.filter(|line| (line.kind == Kind::BifroUringBackup) == (number == 1));
         let Line { kind, data, sha256 } = line.ok_or_else(|| match number {
             1 if bytes.is_empty() => refuse("the backup is empty: the command that was to write it has failed"),
             1 if [&b"\xef\xbb\xbf"[..], b"\xff\xfe"].iter().any(|mark| bytes.starts_with(mark)) => {
@@ -265,9 +256,8 @@ pub(super) fn read(
             Kind::BifroUringBackup => {}
             Kind::Page => {
                 take(data.get(), offset, &contents)?;
-                contents
-                    .count(data.get())
-                    .map_err(|error| refuse(&format!("a newer release has written this ({error})")))?;
+                let counted = contents.count(data.get());
+                counted.map_err(|error| refuse(&format!("a newer release has written this ({error})")))?;
             }
             Kind::End if serde_json::from_str(data.get()).ok() != Some(contents.summary()) => return Err(damaged()),
             Kind::End if from.fill_buf().is_ok_and(|rest| !rest.trim_ascii().is_empty()) => {
@@ -293,7 +283,8 @@ mod tests {
         }
         writer.end(&contents).expect("memory");
         let file = String::from_utf8(file).expect("text");
-        let verify = |text: &str| read("f", text.as_bytes(), |_, _, _| Ok(())).map_err(|error| error.to_string());
+        let verify =
+            |text: &str| read("f", &mut text.as_bytes(), &mut |_, _, _| Ok(())).map_err(|error| error.to_string());
         assert_eq!(verify(&file.replace('\n', "\r\n")), Ok(contents));
         let lines: Vec<&str> = file.split_inclusive('\n').collect();
         for (text, expected) in [

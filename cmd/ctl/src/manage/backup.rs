@@ -5,7 +5,7 @@ use super::blobs::{BlobIndex, SavedBlobs};
 use super::pages::split;
 use super::{Done, Shell, persist, series};
 use crate::Console;
-use crate::endpoint::{Admin, Endpoint};
+use crate::endpoint::{Endpoint, View};
 use crate::error::CtlError;
 use crate::progress::Progress;
 use bifro_api_types::backup::{
@@ -78,7 +78,7 @@ fn record(endpoint: &Endpoint, progress: &mut Progress<'_>, contents: &Contents)
         return Err(CtlError::Usage("this is the export of one tenant, and is not recorded as a backup".to_owned()));
     }
     let backup = Body(VerifiedBackup { began_at: super::flag("record", &contents.began_at)? });
-    persist(progress, || endpoint.send(route::RecordBackup, &backup)).map(drop)
+    persist(progress, &|| endpoint.send(route::RecordBackup, &backup)).map(drop)
 }
 
 impl BackupArgs {
@@ -122,10 +122,10 @@ impl BackupArgs {
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(unwritable)?;
         let saved =
             copy(shell.endpoint, &first, tenant, &mut progress, &mut written, &unwritable).and_then(|contents| {
-                let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
                 written.sync_all().map_err(unwritable)?;
                 Stored::of(&partial).verify()?;
-                let durable = fs::rename(&partial, file).and_then(|()| File::open(directory)?.sync_all());
+                let durable =
+                    fs::rename(&partial, file).and_then(|()| File::open(file.with_file_name("."))?.sync_all());
                 durable.map(|()| contents).map_err(unwritable)
             });
         let contents = saved.inspect_err(|_| drop(fs::remove_file(&partial)))?;
@@ -149,7 +149,7 @@ impl FirstPage {
     fn read(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Self, CtlError> {
         let began_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let answer = read_page(shell.endpoint, &mut Progress::new(shell.console.notes), tenant, None)?;
-        let page: Self = shell.parse(&answer)?;
+        let page: Self = shell.endpoint.parse(&answer)?;
         Ok(Self { began_at, answer, ..page })
     }
 }
@@ -161,7 +161,7 @@ fn read_page(
     cursor: Option<String>,
 ) -> Result<String, CtlError> {
     let query = Query(BackupQuery { cursor, tenant: tenant.map(str::to_owned), blobs: Some(true) });
-    persist(progress, || endpoint.send(route::ReadBackup, &query))
+    persist(progress, &|| endpoint.send(route::ReadBackup, &query))
 }
 
 /// Removes a file if a signal ends the program.
@@ -219,7 +219,8 @@ fn copy(
         if format == BLOBS_FORMAT {
             let mut page = RestoredPage { format, entries: serde_json::from_str(entries.get()).map_err(unreadable)? };
             while !page.entries.is_empty() {
-                write(&json!(saved.take(endpoint, progress, &mut page)?).to_string())?;
+                let part = saved.take(endpoint, progress, &mut page)?;
+                write(&serde_json::to_string(&part).expect("entries are JSON"))?;
             }
         } else if entries.get() != "[]" {
             write(&format!("{{\"format\":{format},\"entries\":{entries}}}"))?;
@@ -273,13 +274,13 @@ impl Stored {
         Ok(Self { name, file: format!("/proc/self/fd/{}", copy.as_raw_fd()).into(), _copy: Some(copy) })
     }
 
-    fn read(&self, take: impl FnMut(&str, u64, &Contents) -> Done) -> Result<Contents, CtlError> {
+    fn read(&self, take: &mut dyn FnMut(&str, u64, &Contents) -> Done) -> Result<Contents, CtlError> {
         let opened = File::open(&self.file).map_err(CtlError::file(&self.file, "read it"))?;
-        archive::read(&self.name, BufReader::new(opened), take)
+        archive::read(&self.name, &mut BufReader::new(opened), take)
     }
 
     fn verify(&self) -> Result<Contents, CtlError> {
-        self.read(|_, _, _| Ok(()))
+        self.read(&mut |_, _, _| Ok(()))
     }
 }
 
@@ -293,18 +294,13 @@ pub(crate) struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
-        self.restore(shell, false)
-    }
-
     pub(super) fn restore(&self, shell: &mut Shell<'_, '_>, needs_one_tenant: bool) -> Done {
         let stored = Stored::find(&self.file, shell.console.input)?;
         let whole = stored.verify()?;
         if needs_one_tenant && whole.tenant.is_none() {
-            let file = stored.name;
-            return Err(CtlError::Usage(format!(
-                "{file}: this is the backup of a whole cluster: use `bifroctl restore`"
-            )));
+            return Err(CtlError::Usage(
+                stored.name + ": this is the backup of a whole cluster: use `bifroctl restore`",
+            ));
         }
         // A wrong address or key is reported at once.
         shell.endpoint.send(Whoami, &Query(Nothing {}))?;
@@ -315,7 +311,7 @@ impl RestoreArgs {
         let mut progress = Progress::new(shell.console.notes);
         progress.note(&format!("restoring the backup of {}: {whole}", super::printable(&whole.began_at)));
         let scope = Body(RestoreScope { tenant: whole.tenant.clone() });
-        let pauses = match persist(&mut progress, || shell.endpoint.send(route::BeginRestore, &scope)) {
+        let pauses = match persist(&mut progress, &|| shell.endpoint.send(route::BeginRestore, &scope)) {
             Err(CtlError::Problem { status: 404, .. }) => {
                 progress.note("the node runs an older release, which does not pause connectors");
                 false
@@ -331,7 +327,7 @@ impl RestoreArgs {
             if let Some(tenant) = whole.tenant.as_deref().filter(|_| pass == Pass::Data) {
                 super::tenants::create_if_deleted(shell.endpoint, tenant)?;
             }
-            Self::send(&stored, shell.endpoint, &mut progress, |entry| Pass::of(entry) == pass)
+            Self::send(&stored, shell.endpoint, &mut progress, pass)
         });
         let contents = restored.map(|()| whole).inspect_err(|_| {
             progress.note("the restore is incomplete: remove the cause, and run it again with --force")
@@ -348,18 +344,13 @@ impl RestoreArgs {
         shell.report(&contents, &format!("restored: {contents}"))
     }
 
-    fn send(
-        stored: &Stored,
-        endpoint: &Endpoint,
-        progress: &mut Progress<'_>,
-        is_due: impl Fn(&BackupEntry) -> bool,
-    ) -> Done {
+    fn send(stored: &Stored, endpoint: &Endpoint, progress: &mut Progress<'_>, pass: Pass) -> Done {
         let unreadable =
             |error| CtlError::Usage(format!("a page of the backup is not understood ({error}): use a newer bifroctl"));
         let mut blobs = BlobIndex::new(&stored.file);
-        let sent = stored.read(|page, offset, before| {
+        let sent = stored.read(&mut |page, offset, before| {
             let mut page: RestoredPage = serde_json::from_str(page).map_err(unreadable)?;
-            page.entries.retain(&is_due);
+            page.entries.retain(|entry| Pass::of(entry) == pass);
             blobs.add(offset, &page);
             for part in split(page) {
                 progress.update(|| format!("so far: {before}"));
@@ -449,29 +440,23 @@ pub(crate) struct VerifyArgs {
     #[arg(long)]
     record: bool,
     #[command(flatten)]
-    admin: Admin,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+    view: View,
 }
 
 impl VerifyArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Done {
         let contents = match &self.file {
             file if file.as_os_str() == "-" => {
-                archive::read(STANDARD_INPUT, BufReader::new(&mut *console.input), |_, _, _| Ok(()))?
+                archive::read(STANDARD_INPUT, &mut BufReader::new(&mut *console.input), &mut |_, _, _| Ok(()))?
             }
             directory if directory.is_dir() => Stored::of(&series::newest(directory)?).verify()?,
             file => Stored::of(file).verify()?,
         };
         if self.record {
-            record(&self.admin.open()?, &mut Progress::new(console.notes), &contents)?;
+            record(&self.view.admin.open()?, &mut Progress::new(console.notes), &contents)?;
         }
-        let text = if self.json {
-            json!(contents).to_string()
-        } else {
-            format!("whole, begun {}: {contents}", contents.began_at)
-        };
+        let for_people = format!("whole, begun {}: {contents}", contents.began_at);
+        let text = if self.view.json { json!(contents).to_string() } else { for_people };
         writeln!(console.output, "{}", super::printable(&text)).map_err(CtlError::output)
     }
 }

@@ -55,9 +55,8 @@ impl SavedBlobs {
         take_filled(page, |name, queued| {
             if !self.0.contains_key(name) {
                 let query = Query(BlobQuery { id: name.to_owned() });
-                let answer = persist(progress, || endpoint.send(route::ReadBlob, &query))?;
-                let SavedBlob { payload_base64 } = serde_json::from_str(&answer)
-                    .map_err(|error| endpoint.fault(format!("its payload is not understood ({error})")))?;
+                let answer = persist(progress, &|| endpoint.send(route::ReadBlob, &query))?;
+                let SavedBlob { payload_base64 } = endpoint.parse(&answer)?;
                 self.0.insert(name.to_owned(), payload_base64.is_some());
                 match payload_base64 {
                     Some(base64) => set_payload(queued, base64),
@@ -100,7 +99,7 @@ impl<'a> BlobIndex<'a> {
 
     fn payload(&mut self, name: &str) -> Result<String, CtlError> {
         if let Some(&offset) = self.offsets.get(name).filter(|_| !self.cached.contains_key(name)) {
-            let page = archive::page_at(self.file, offset).map_err(CtlError::file(self.file, "read it"))?;
+            let page = archive::data_at(self.file, offset).map_err(CtlError::file(self.file, "read it"))?;
             self.cached = payloads_of(&page).map(|(name, base64)| (name.clone(), base64.clone())).collect();
         }
         let lacking =
@@ -110,7 +109,7 @@ impl<'a> BlobIndex<'a> {
 
     /// Restores a page. A cluster that keeps no blobs, such as one without disks, gets each message with its payload.
     pub(super) fn restore(&mut self, endpoint: &Endpoint, progress: &mut Progress<'_>, page: RestoredPage) -> Done {
-        let (mut rest, mut send) = (Body(page), |page: &_| persist(progress, || endpoint.send(route::Restore, page)));
+        let (mut rest, mut send) = (Body(page), |page: &_| persist(progress, &|| endpoint.send(route::Restore, page)));
         while !rest.0.entries.is_empty() {
             match send(&rest) {
                 Err(CtlError::Problem { status: LACKS_BLOB, .. }) => {}

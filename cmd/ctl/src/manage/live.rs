@@ -7,7 +7,6 @@ use crate::error::CtlError;
 use bifro_api_types::Endpoint as Route;
 use bifro_api_types::clients::route::RankClients;
 use bifro_api_types::clients::{Measure, Rank, Ranked};
-use bifro_api_types::messages::ShownMessage;
 use bifro_api_types::request::{Query, Request};
 use bifro_api_types::streams::{Kind, PresenceQuery, StreamEvent, TailQuery, TraceQuery, route};
 use bifro_api_types::tenants::route::Overview;
@@ -64,12 +63,15 @@ impl PresenceArgs {
         self.follow(shell, route::StreamPresence, Query(PresenceQuery { tenant: self.tenant.clone() }))
     }
 
-    /// Prints a stream. Once it has begun, it is resumed after every failure but a refusal.
     fn follow<E: Route<Answer = StreamEvent>>(&self, shell: &mut Shell<'_, '_>, _: E, request: E::Request) -> Done {
-        let (path, mut last_id, mut left) =
-            (target::<E>(&request.encode().query), None, self.count.unwrap_or(u64::MAX));
+        self.follow_path(shell, &target(E::PATH, &request.encode().query))
+    }
+
+    /// Prints a stream. Once it has begun, it is resumed after every failure but a refusal.
+    fn follow_path(&self, shell: &mut Shell<'_, '_>, path: &str) -> Done {
+        let (mut last_id, mut left) = (None, self.count.unwrap_or(u64::MAX));
         while left > 0 {
-            match read_stream(shell, &path, &mut last_id, &mut left) {
+            match read_stream(shell, path, &mut last_id, &mut left) {
                 Err(error) if last_id.is_some() && error.is_temporary() => {
                     shell.note(&format!("{error}; trying again"))
                 }
@@ -83,21 +85,15 @@ impl PresenceArgs {
 
 impl TraceArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
-        self.stream.follow(
-            shell,
-            route::StreamTrace,
-            Query(TraceQuery { tenant: self.stream.tenant.clone(), client_id: self.client.clone() }),
-        )
+        let query = TraceQuery { tenant: self.stream.tenant.clone(), client_id: self.client.clone() };
+        self.stream.follow(shell, route::StreamTrace, Query(query))
     }
 }
 
 impl TailArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
-        self.stream.follow(
-            shell,
-            route::StreamTail,
-            Query(TailQuery { tenant: self.stream.tenant.clone(), filter: self.filter.clone() }),
-        )
+        let query = TailQuery { tenant: self.stream.tenant.clone(), filter: self.filter.clone() };
+        self.stream.follow(shell, route::StreamTail, Query(query))
     }
 }
 
@@ -112,16 +108,11 @@ fn read_stream(shell: &mut Shell<'_, '_>, path: &str, last_id: &mut Option<Strin
         for line in String::from_utf8_lossy(&whole).lines() {
             id = line.strip_prefix("id: ").map(str::to_owned).or(id);
             let Some(data) = line.strip_prefix("data: ") else { continue };
-            let event: StreamEvent = shell.parse(data)?;
+            let event: StreamEvent = shell.endpoint.parse(data)?;
             last_id.clone_from(&id);
             if event.event == Kind::Started {
-                shell.note(
-                    &event
-                        .unanswered
-                        .iter()
-                        .map(|part| printable(&part.reason))
-                        .fold("listening".to_owned(), |line, part| format!("{line}; {part}")),
-                );
+                let gaps = event.unanswered.iter().map(|part| format!("; {}", printable(&part.reason)));
+                shell.note(&format!("listening{}", String::from_iter(gaps)));
                 continue;
             }
             shell.report(&event, &describe(&event))?;
@@ -157,19 +148,15 @@ fn describe(event: &StreamEvent) -> String {
         ("reason", json!(event.reason)),
     ];
     fields.extend(of_packet.iter().map(|(name, value)| (name.as_str(), value.clone())));
-    if let Some(ShownMessage { topic, qos, retain, truncated, payload, payload_base64, decoded, .. }) =
-        message.as_deref()
-    {
+    if let Some(message) = message {
         fields.extend([
-            ("topic", json!(topic)),
-            ("qos", json!(qos)),
-            ("retain", json!(retain)),
-            ("truncated", json!(truncated)),
-        ]);
-        fields.extend([
-            ("payload", json!(payload)),
-            ("payload_base64", json!(payload_base64)),
-            ("decoded", json!(decoded)),
+            ("topic", json!(message.topic)),
+            ("qos", json!(message.qos)),
+            ("retain", json!(message.retain)),
+            ("truncated", json!(message.truncated)),
+            ("payload", json!(message.payload)),
+            ("payload_base64", json!(message.payload_base64)),
+            ("decoded", json!(message.decoded)),
         ]);
     }
     fields.retain(|(_, value)| !value.is_null() && *value != false);

@@ -25,6 +25,7 @@ mod user_import;
 mod users;
 
 use super::Console;
+use super::cluster::print;
 use super::endpoint::{Admin, Endpoint};
 use super::error::CtlError;
 use super::progress::Progress;
@@ -37,7 +38,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use text::{Column, Table};
+use text::{Column, Table, json_line};
 
 type Done = Result<(), CtlError>;
 
@@ -110,11 +111,8 @@ pub(super) struct With<A: Args> {
 }
 
 impl<A: Args> With<A> {
-    fn run(&self, console: &mut Console<'_>, command: impl FnOnce(&A, &mut Shell<'_, '_>) -> Done) -> Done {
-        let mut shell = Shell { endpoint: &self.admin.open()?, json: self.json, console, unanswered: BTreeSet::new() };
-        command(&self.args, &mut shell)?;
-        let unanswered = Vec::from_iter(shell.unanswered);
-        if unanswered.is_empty() { Ok(()) } else { Err(CtlError::Unanswered(unanswered.join("; "))) }
+    fn run(&self, console: &mut Console<'_>, command: fn(&A, &mut Shell<'_, '_>) -> Done) -> Done {
+        Shell::run(&self.admin, self.json, console, &|shell| command(&self.args, shell))
     }
 }
 
@@ -144,7 +142,7 @@ impl ManageCommand {
             Self::Tail(with) => with.run(console, live::TailArgs::run),
             Self::Top(with) => with.run(console, live::TopArgs::run),
             Self::Backup(with) => with.run(console, backup::ClusterBackupArgs::run),
-            Self::Restore(with) => with.run(console, backup::RestoreArgs::run),
+            Self::Restore(with) => with.run(console, |args, shell| args.restore(shell, false)),
             Self::Verify(args) => args.run(console),
         }
     }
@@ -160,9 +158,12 @@ struct Shell<'a, 'c> {
 }
 
 impl Shell<'_, '_> {
-    fn parse<T: DeserializeOwned>(&self, answer: &str) -> Result<T, CtlError> {
-        serde_json::from_str(answer)
-            .map_err(|error| self.endpoint.fault(format!("its answer is not understood ({error})")))
+    /// Runs a command, and fails if its answers have lacked a part of the cluster.
+    fn run(admin: &Admin, json: bool, console: &mut Console<'_>, command: &dyn Fn(&mut Shell<'_, '_>) -> Done) -> Done {
+        let mut shell = Shell { endpoint: &admin.open()?, json, console, unanswered: BTreeSet::new() };
+        command(&mut shell)?;
+        let unanswered = Vec::from_iter(shell.unanswered);
+        unanswered.is_empty().ok_or_else(|| CtlError::Unanswered(unanswered.join("; ")))
     }
 
     /// Calls a route, and notes the parts of the cluster that its answer lacks.
@@ -172,26 +173,29 @@ impl Shell<'_, '_> {
 
     /// As [`Self::call`], for a request that may be repeated. It outlasts the restart of a node.
     fn persist<E: Route>(&mut self, route: E, request: &E::Request) -> Result<E::Answer, CtlError> {
-        let answer = persist(&mut Progress::new(self.console.notes), || self.endpoint.send(route, request))?;
+        let answer = persist(&mut Progress::new(self.console.notes), &|| self.endpoint.send(route, request))?;
         self.read(&answer)
     }
 
     fn read<T: DeserializeOwned>(&mut self, answer: &str) -> Result<T, CtlError> {
+        self.note_gaps(answer)?;
+        self.endpoint.parse(answer)
+    }
+
+    fn note_gaps(&mut self, answer: &str) -> Done {
         #[derive(Deserialize)]
         struct Gaps {
             #[serde(default)]
             unanswered: Vec<Unanswered>,
         }
-        self.unanswered.extend(self.parse::<Gaps>(answer)?.unanswered.iter().map(|part| printable(&part.reason)));
-        self.parse(answer)
+        let Gaps { unanswered } = self.endpoint.parse(answer)?;
+        self.unanswered.extend(unanswered.iter().map(|part| printable(&part.reason)));
+        Ok(())
     }
 
     fn print(&mut self, text: &str) -> Done {
-        self.console
-            .output
-            .write_all(text.as_bytes())
-            .and_then(|()| self.console.output.flush())
-            .map_err(CtlError::output)
+        print(self.console, text)?;
+        self.console.output.flush().map_err(CtlError::output)
     }
 
     /// A remark that is no part of the result.
@@ -202,8 +206,9 @@ impl Shell<'_, '_> {
 
     /// Prints an answer as JSON, or else the text for people.
     fn report(&mut self, answer: &impl Serialize, for_people: &str) -> Done {
-        let json = self.json.then(|| printable(&json!(answer).to_string()));
-        self.print(&format!("{}\n", json.as_deref().unwrap_or(for_people).trim_end_matches('\n')))
+        let text =
+            if self.json { json_line(&json!(answer)) } else { for_people.trim_end_matches('\n').to_owned() + "\n" };
+        self.print(&text)
     }
 
     /// Prints one thing, a field on each line.
@@ -215,7 +220,11 @@ impl Shell<'_, '_> {
     /// Makes a change, and prints `what` was done to how many.
     fn change<E: Route<Answer = Changed>>(&mut self, route: E, request: E::Request, what: &str) -> Done {
         let answer = self.call(route, request)?;
-        self.report(&answer, &format!("{what}: {}", answer.count))?;
+        self.report_change(&answer, what)
+    }
+
+    fn report_change(&mut self, answer: &Changed, what: &str) -> Done {
+        self.report(answer, &format!("{what}: {}", answer.count))?;
         answer.notice.iter().for_each(|notice| self.note(&printable(notice)));
         Ok(())
     }
@@ -240,16 +249,13 @@ impl Shell<'_, '_> {
     }
 
     /// Prints a list page by page, up to `most` items.
-    fn list<E, Q: Clone, T: Serialize>(
+    fn list<Q: Clone, T: Serialize>(
         &mut self,
-        route: E,
+        route: impl Route<Request = Paged<Q>, Answer = Page<T>>,
         query: Q,
         most: Option<usize>,
         columns: &[Column<T>],
-    ) -> Done
-    where
-        E: Route<Request = Paged<Q>, Answer = Page<T>>,
-    {
+    ) -> Done {
         self.print_pages(most, columns, |shell, paging| shell.call(route, Paged(query.clone(), paging)))
     }
 
@@ -262,7 +268,7 @@ impl Shell<'_, '_> {
         let (mut table, mut left, mut cursor) = (Table::new(columns), most.unwrap_or(usize::MAX), None);
         while left > 0 {
             let Page { items, next_cursor, .. } = fetch(self, Paging { limit: Some(left.min(LIMIT_MAX)), cursor })?;
-            let lines = || items.iter().map(|item| printable(&json!(item).to_string()) + "\n").collect();
+            let lines = || items.iter().map(|item| json_line(&json!(item))).collect();
             self.print(&if self.json { lines() } else { table.rows(&items) })?;
             left = if next_cursor.is_none() { 0 } else { left.saturating_sub(items.len()) };
             cursor = next_cursor;
@@ -279,7 +285,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Sends a request until it succeeds, or fails for good.
-fn persist(progress: &mut Progress<'_>, send: impl Fn() -> Result<String, CtlError>) -> Result<String, CtlError> {
+fn persist(progress: &mut Progress<'_>, send: &dyn Fn() -> Result<String, CtlError>) -> Result<String, CtlError> {
     let began = Instant::now();
     loop {
         match send() {
@@ -299,11 +305,8 @@ fn flag<T: DeserializeOwned>(name: &str, text: &str) -> Result<T, CtlError> {
 
 /// Refuses a flag that the subcommand would ignore. Otherwise `--limit 1` could look like a limit on a deletion.
 fn refuse_flag(name: &str, is_given: bool) -> Done {
-    if is_given {
-        Err(CtlError::Usage(format!("--{name} does not apply to this subcommand, and nothing was done")))
-    } else {
-        Ok(())
-    }
+    let problem = || format!("--{name} does not apply to this subcommand, and nothing was done");
+    if is_given { Err(CtlError::Usage(problem())) } else { Ok(()) }
 }
 
 /// Reads a duration such as `90`, `15m` or `7d` as seconds.

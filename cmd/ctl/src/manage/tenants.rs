@@ -6,9 +6,7 @@ use super::{Done, Shell};
 use crate::endpoint::Endpoint;
 use crate::error::CtlError;
 use bifro_api_types::request::{Body, Nothing, Query};
-use bifro_api_types::tenants::{
-    NewTenant, Setting, Tenant, TenantChange, TenantDetails, TenantName, TenantQuery, TenantState, route,
-};
+use bifro_api_types::tenants::{NewTenant, Setting, Tenant, TenantChange, TenantName, TenantQuery, TenantState, route};
 use bifro_events::logging::printable;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
@@ -158,10 +156,8 @@ impl TenantsArgs {
 
 /// Opens the name of a tenant that was deleted in this cluster, and is being imported.
 pub(super) fn create_if_deleted(endpoint: &Endpoint, tenant: &str) -> Done {
-    let shown = endpoint.send(route::ShowTenant, &Query(TenantQuery { tenant: Some(tenant.to_owned()) }))?;
-    let TenantDetails { state, .. } =
-        serde_json::from_str(&shown).map_err(|error| endpoint.fault(error.to_string()))?;
-    if state == TenantState::Deleted {
+    let shown = endpoint.call(route::ShowTenant, &Query(TenantQuery { tenant: Some(tenant.to_owned()) }))?;
+    if shown.state == TenantState::Deleted {
         endpoint.send(route::CreateTenant, &Body(NewTenant { tenant: tenant.to_owned(), settings: Map::new() }))?;
     }
     Ok(())
@@ -182,8 +178,7 @@ fn delete(shell: &mut Shell<'_, '_>, tenant: &str, is_confirmed: bool) -> Done {
         if deletion.done {
             return shell.report(&deletion, "tenants deleted: 1");
         }
-        shell.note(
-            &deletion.waiting_for.map_or_else(|| "deleting".to_owned(), |why| format!("waiting: {}", printable(&why))),
-        );
+        let waiting = deletion.waiting_for.map(|why| format!("waiting: {}", printable(&why)));
+        shell.note(waiting.as_deref().unwrap_or("deleting"));
     }
 }

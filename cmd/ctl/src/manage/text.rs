@@ -42,17 +42,24 @@ impl<'c, T> Table<'c, T> {
             rows.insert(0, self.columns.iter().map(|(heading, _)| (*heading).to_owned()).collect());
             self.widths = vec![0; self.columns.len()];
         }
-        for row in &rows {
-            self.widths
-                .iter_mut()
-                .zip(row)
-                .for_each(|(width, cell)| *width = cell.chars().count().min(WIDTH_MAX).max(*width));
-        }
-        let line = |row: Vec<String>| {
-            row.iter().zip(&self.widths).map(|(cell, width)| format!("{cell:width$}  ")).collect::<String>()
-        };
-        rows.into_iter().map(|row| line(row).trim_end().to_owned() + "\n").collect()
+        align(&rows, &mut self.widths)
     }
+}
+
+/// Widens the columns for these rows, and returns their lines.
+fn align(rows: &[Vec<String>], widths: &mut [usize]) -> String {
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().min(WIDTH_MAX).max(*width);
+        }
+    }
+    let line =
+        |row: &[String]| String::from_iter(row.iter().zip(&*widths).map(|(cell, width)| format!("{cell:width$}  ")));
+    rows.iter().map(|row| line(row).trim_end().to_owned() + "\n").collect()
+}
+
+pub(super) fn json_line(value: &Value) -> String {
+    printable(&value.to_string()) + "\n"
 }
 
 /// One line for each field. Inner objects are indented below their names.
