@@ -36,14 +36,15 @@ pub(crate) struct Connection {
     /// The socket under `stream`, for its timeouts.
     socket: TcpStream,
     server: String,
-    version: Version,
-    timeout: Duration,
+    pub(crate) version: Version,
+    /// How long to wait for an answer.
+    pub(crate) timeout: Duration,
     received: Vec<u8>,
     consumed: usize,
     queued: Vec<u8>,
     next_packet_id: PacketId,
     last_sent: Instant,
-    limits: Limits,
+    pub(crate) limits: Limits,
 }
 
 /// What the broker accepts.
@@ -81,11 +82,8 @@ impl Connection {
             // [MQTT-3.1.2-22]
             return Err(CtlError::Usage("MQTT 3.1.1 has no password without a user name; add --username".to_owned()));
         }
-        for (name, bytes) in
-            [("--id", options.id.len()), ("--username", options.username.as_ref().map_or(0, String::len))]
-        {
-            check_length(name, bytes)?;
-        }
+        check_length("--id", options.id.len())?;
+        check_length("--username", options.username.as_ref().map_or(0, String::len))?;
         check_length("--password", password.as_ref().map_or(0, Vec::len))?;
         let failed = |source| CtlError::Connect { server: server.clone(), source };
         let socket = options.host.connect(options.port(), options.timeout()).map_err(failed)?;
@@ -137,19 +135,6 @@ impl Connection {
         Ok(())
     }
 
-    pub(crate) const fn version(&self) -> Version {
-        self.version
-    }
-
-    /// How long to wait for an answer.
-    pub(crate) const fn timeout(&self) -> Duration {
-        self.timeout
-    }
-
-    pub(crate) const fn limits(&self) -> Limits {
-        self.limits
-    }
-
     /// How long to wait before [`Connection::keep_alive`] is due.
     pub(crate) fn idle_time(&self) -> Duration {
         if self.limits.keep_alive.is_zero() {
@@ -190,9 +175,8 @@ impl Connection {
 
     /// Sends one packet.
     pub(crate) fn send(&mut self, packet: &Packet<'_>) -> Result<(), CtlError> {
-        let mut bytes = Vec::new();
-        encode(packet, self.version, &mut bytes);
-        self.send_bytes(&bytes)
+        self.queue(packet);
+        self.send_bytes(&[])
     }
 
     /// Sends encoded packets.
@@ -264,7 +248,6 @@ impl Connection {
     }
 
     pub(crate) fn refused(&self, what: impl Into<String>, reason: Reason, detail: Option<String>) -> CtlError {
-        let detail = detail.map_or_default(|text| format!(" ({text})"));
         CtlError::Refused { server: self.server.clone(), what: what.into(), reason, detail }
     }
 
@@ -277,16 +260,15 @@ impl Connection {
     }
 
     fn lost(&self, doing: &'static str, source: std::io::Error) -> CtlError {
-        let is_tls_fault = source.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
-        if is_tls_fault {
-            let mut problem = source.to_string();
-            if problem.contains("UnsupportedCertVersion") {
-                problem =
-                    "its certificate is X.509 version 1; reissue it as version 3, or use a port without TLS".into();
-            }
-            return CtlError::Tls { server: self.server.clone(), problem };
+        let server = self.server.clone();
+        if !source.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
+            return CtlError::Lost { server, doing, source };
         }
-        CtlError::Lost { server: self.server.clone(), doing, source }
+        let mut problem = source.to_string();
+        if problem.contains("UnsupportedCertVersion") {
+            problem = "its certificate is X.509 version 1; reissue it as version 3, or use a port without TLS".into();
+        }
+        CtlError::Tls { server, problem }
     }
 }
 

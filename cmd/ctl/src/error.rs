@@ -96,13 +96,13 @@ pub(crate) enum CtlError {
     #[error("{server}: no answer while {doing}; check that the port speaks MQTT, or raise --timeout")]
     Timeout { server: String, doing: &'static str },
     /// The broker refused a request.
-    #[error("{server}: the broker refused {what}: {reason}{detail}")]
+    #[error("{server}: the broker refused {what}: {reason}{}", detail.as_ref().map_or_default(|it| format!(" ({it})")))]
     Refused {
         server: String,
         what: String,
         reason: Reason,
         /// The broker's explanation, if any.
-        detail: String,
+        detail: Option<String>,
     },
     /// The broker broke the protocol.
     #[error("{server}: the peer does not speak MQTT as asked for ({problem}); check the port and --protocol")]

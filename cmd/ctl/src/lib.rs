@@ -114,7 +114,7 @@ impl Cli {
             Command::Doctor(args) => args.run(console),
             Command::Health(args) => args.run(console),
             Command::Import(command) => command.run(console),
-            Command::Copy(command) => command.run(console),
+            Command::Copy(copy::CopyCommand::Retained(args)) => args.run(console),
             Command::Pub(args) => args.run(console),
             Command::Sub(args) => args.run(console),
             Command::Pod(command) => command.run(console),

@@ -130,7 +130,7 @@ struct Publisher<'a> {
 impl Publisher<'_> {
     /// Rejects a QoS or RETAIN flag that the broker does not support [MQTT5-3.2.2-11] [MQTT5-3.2.2-14].
     fn check(&self) -> Result<(), CtlError> {
-        let limits = self.connection.limits();
+        let limits = self.connection.limits;
         if self.args.qos > limits.qos {
             return Err(CtlError::Usage(format!("the broker accepts QoS {} at most; lower --qos", limits.qos as u8)));
         }
@@ -149,9 +149,7 @@ impl Publisher<'_> {
             if line.is_empty() {
                 return Ok(());
             }
-            if line.last() == Some(&b'\n') {
-                line.pop();
-            }
+            line.pop_if(|last| *last == b'\n');
             for _ in 0..self.args.count {
                 self.publish_once(&line)?;
             }
@@ -178,18 +176,11 @@ impl Publisher<'_> {
     fn publish_once(&mut self, payload: &[u8]) -> Result<bool, CtlError> {
         let qos = self.args.qos;
         let packet_id = (qos != QoS::AtMostOnce).then(|| self.connection.next_packet_id());
-        let publish = Publish {
-            dup: false,
-            qos,
-            retain: self.args.retain,
-            topic: &self.topic,
-            packet_id,
-            properties: PublishProperties::default(),
-            payload,
-        };
+        let (retain, properties) = (self.args.retain, PublishProperties::default());
+        let publish = Publish { dup: false, qos, retain, topic: &self.topic, packet_id, properties, payload };
         let mut bytes = Vec::new();
-        encode(&Packet::Publish(publish), self.connection.version(), &mut bytes);
-        let bytes_max = self.connection.limits().packet_bytes;
+        encode(&Packet::Publish(publish), self.connection.version, &mut bytes);
+        let bytes_max = self.connection.limits.packet_bytes;
         if u32::try_from(bytes.len()).is_ok_and(|length| length > bytes_max) {
             // [MQTT5-3.2.2-15]
             let problem =
@@ -209,7 +200,7 @@ impl Publisher<'_> {
 
     /// Waits for an acknowledgement. False if its reason is that nobody subscribes.
     fn wait(&mut self, id: PacketId, kind: AckKind, doing: &'static str) -> Result<bool, CtlError> {
-        let answer = self.connection.receive(doing, self.connection.timeout(), |packet| match (kind, packet) {
+        let answer = self.connection.receive(doing, self.connection.timeout, |packet| match (kind, packet) {
             (AckKind::PubAck, Packet::PubAck(ack))
             | (AckKind::PubRec, Packet::PubRec(ack))
             | (AckKind::PubComp, Packet::PubComp(ack))
@@ -219,15 +210,13 @@ impl Publisher<'_> {
             }
             _ => None,
         })?;
-        match answer {
-            Some(Some((reason, detail))) if reason.is_error() => {
-                Err(self.connection.refused(format!("the message to {}", self.args.topic), reason, detail))
-            }
-            Some(Some((reason, _))) => Ok(reason != Reason::NO_MATCHING_SUBSCRIBERS),
-            Some(None) => {
-                Err(self.connection.protocol("the broker sent another packet instead of the acknowledgement"))
-            }
-            None => Err(self.connection.timed_out(doing)),
+        let answer = answer.ok_or_else(|| self.connection.timed_out(doing))?;
+        let Some((reason, detail)) = answer else {
+            return Err(self.connection.protocol("the broker sent another packet instead of the acknowledgement"));
+        };
+        if reason.is_error() {
+            return Err(self.connection.refused(format!("the message to {}", self.args.topic), reason, detail));
         }
+        Ok(reason != Reason::NO_MATCHING_SUBSCRIBERS)
     }
 }

@@ -15,7 +15,6 @@ use bifro_mqtt::topic::ParsedFilter;
 use clap::Args;
 use std::collections::HashSet;
 use std::io::{self, IsTerminal, Write};
-use std::num::NonZeroU16;
 
 /// Arguments of `bifroctl sub`.
 #[derive(Debug, Args)]
@@ -42,18 +41,6 @@ pub(crate) struct SubscribeArgs {
     decode: Option<bool>,
 }
 
-/// The result of handling a packet from the broker.
-enum Received {
-    /// SUBACK that grants all filters.
-    Granted,
-    /// SUBACK, with the index and reason code of the first refused filter, and the broker's explanation.
-    Refused(usize, Reason, Option<String>),
-    /// PUBLISH, PUBREL or PINGRESP, with the acknowledgement to send.
-    Handled(Option<Packet<'static>>),
-    /// A packet that is not valid in this state.
-    Unexpected,
-}
-
 impl SubscribeArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         for filter in &self.topic {
@@ -65,14 +52,10 @@ impl SubscribeArgs {
         }
         let mut connection = Connection::open(&self.connect)?;
         self.subscribe(&mut connection)?;
-        Subscriber {
-            args: self,
-            subscribed: false,
-            printed: 0,
-            awaiting_pubrel: HashSet::new(),
-            viewer: self.decode.unwrap_or_else(|| io::stdout().is_terminal()).then(Viewer::default),
-        }
-        .run(&mut connection, console)?;
+        let viewer = self.decode.unwrap_or_else(|| io::stdout().is_terminal()).then(Viewer::default);
+        let subscriber =
+            Subscriber { args: self, subscribed: false, printed: 0, awaiting_pubrel: HashSet::new(), viewer };
+        subscriber.run(&mut connection, console)?;
         connection.close()
     }
 
@@ -85,12 +68,8 @@ impl SubscribeArgs {
             retain_handling: if self.no_retained { 2 } else { 0 },
         });
         let mut scratch = Vec::new();
-        let subscribe = Subscribe {
-            packet_id: NonZeroU16::MIN,
-            properties: Properties::default(),
-            filters: SubscribeFilters::encode(filters, &mut scratch),
-        };
-        connection.send(&Packet::Subscribe(subscribe))
+        let (packet_id, filters) = (connection.next_packet_id(), SubscribeFilters::encode(filters, &mut scratch));
+        connection.send(&Packet::Subscribe(Subscribe { packet_id, properties: Properties::default(), filters }))
     }
 }
 
@@ -107,13 +86,13 @@ impl Subscriber<'_> {
     fn run(mut self, connection: &mut Connection, console: &mut Console<'_>) -> Result<(), CtlError> {
         let mut ping_unanswered = false;
         while self.args.count.is_none_or(|count| self.printed < count) {
-            let timeout = if self.subscribed { connection.idle_time() } else { connection.timeout() };
+            let timeout = if self.subscribed { connection.idle_time() } else { connection.timeout };
             let received =
-                connection.receive("waiting for messages", timeout, |packet| self.handle(packet, console.output))?;
+                connection.receive("waiting for messages", timeout, |packet| self.handle(packet, console))?;
             match received {
-                Some(received) => {
+                Some(reply) => {
                     ping_unanswered = false;
-                    self.follow_up(received.map_err(CtlError::output)?, connection, console)?;
+                    reply?.iter().try_for_each(|reply| connection.send(reply))?;
                 }
                 None if !self.subscribed => return Err(connection.timed_out("waiting for SUBACK")),
                 None if ping_unanswered => return Err(connection.timed_out("waiting for PINGRESP")),
@@ -124,64 +103,47 @@ impl Subscriber<'_> {
         Ok(())
     }
 
-    fn follow_up(
-        &mut self,
-        received: Received,
-        connection: &mut Connection,
-        console: &mut Console<'_>,
-    ) -> Result<(), CtlError> {
-        match received {
-            Received::Refused(index, reason, detail) => {
-                Err(connection.refused(format!("the subscription to {}", self.args.topic[index]), reason, detail))
+    /// Returns the acknowledgement to send.
+    fn handle(&mut self, packet: &Packet<'_>, console: &mut Console<'_>) -> Result<Option<Packet<'static>>, CtlError> {
+        match packet {
+            // [MQTT-3.8.4-5] [MQTT5-3.8.4-6]
+            Packet::SubAck(ack) if !self.subscribed && ack.codes.len() == self.args.topic.len() => {
+                self.handle_suback(ack, console.notes).map(|()| None)
             }
-            Received::Granted => {
-                self.subscribed = true;
-                if self.args.verbose {
-                    writeln!(console.notes, "subscribed to {}", self.args.topic.join(", "))
-                        .map_err(CtlError::output)?;
-                }
-                Ok(())
-            }
-            Received::Handled(reply) => reply.map_or(Ok(()), |reply| connection.send(&reply)),
-            Received::Unexpected => Err(connection.protocol("the broker sent an unexpected packet")),
-        }
-    }
-
-    fn handle(&mut self, packet: &Packet<'_>, output: &mut dyn Write) -> io::Result<Received> {
-        Ok(match packet {
-            Packet::SubAck(ack) if !self.subscribed => self.check(ack),
-            Packet::Publish(publish) => Received::Handled(self.handle_publish(publish, output)?),
+            Packet::Publish(publish) => self.handle_publish(publish, console.output).map_err(CtlError::output),
             Packet::PubRel(ack) => {
                 self.awaiting_pubrel.remove(&ack.packet_id);
-                Received::Handled(Some(Packet::PubComp(success(ack.packet_id))))
+                Ok(Some(Packet::PubComp(success(ack.packet_id))))
             }
-            Packet::PingResp => Received::Handled(None),
-            _ => Received::Unexpected,
-        })
+            Packet::PingResp => Ok(None),
+            _ => {
+                let problem = "the broker sent an unexpected packet".to_owned();
+                Err(CtlError::Protocol { server: self.args.connect.server(), problem })
+            }
+        }
     }
 
-    fn check(&self, ack: &SubAck<'_>) -> Received {
-        if ack.codes.len() != self.args.topic.len() {
-            return Received::Unexpected; // [MQTT-3.8.4-5] [MQTT5-3.8.4-6]
+    fn handle_suback(&mut self, ack: &SubAck<'_>, notes: &mut dyn Write) -> Result<(), CtlError> {
+        let mut reasons = self.args.topic.iter().zip(ack.codes.iter().map(|code| Reason(*code)));
+        if let Some((filter, reason)) = reasons.find(|(_, reason)| reason.is_error()) {
+            let (what, detail) =
+                (format!("the subscription to {filter}"), ack.properties.reason_string().map(str::to_owned));
+            return Err(CtlError::Refused { server: self.args.connect.server(), what, reason, detail });
         }
-        let refused = ack.codes.iter().map(|code| Reason(*code)).enumerate().find(|(_, reason)| reason.is_error());
-        let detail = ack.properties.reason_string().map(str::to_owned);
-        refused.map_or(Received::Granted, |(index, reason)| Received::Refused(index, reason, detail))
+        self.subscribed = true;
+        if self.args.verbose {
+            writeln!(notes, "subscribed to {}", self.args.topic.join(", ")).map_err(CtlError::output)?;
+        }
+        Ok(())
     }
 
     /// Prints a message, unless it is a duplicate. Returns its acknowledgement.
     fn handle_publish(&mut self, publish: &Publish<'_>, output: &mut dyn Write) -> io::Result<Option<Packet<'static>>> {
-        let reply = match (publish.qos, publish.packet_id) {
-            (QoS::AtLeastOnce, Some(id)) => Some(Packet::PubAck(success(id))),
-            (QoS::ExactlyOnce, Some(id)) => {
-                let reply = Some(Packet::PubRec(success(id)));
-                if !self.awaiting_pubrel.insert(id) {
-                    return Ok(reply);
-                }
-                reply
-            }
-            _ => None,
-        };
+        let is_qos2 = publish.qos == QoS::ExactlyOnce;
+        let reply = publish.packet_id.map(success).map(if is_qos2 { Packet::PubRec } else { Packet::PubAck });
+        if is_qos2 && publish.packet_id.is_some_and(|id| !self.awaiting_pubrel.insert(id)) {
+            return Ok(reply);
+        }
         if self.args.verbose {
             output.write_all(publish.topic.as_bytes())?;
             output.write_all(b" ")?;

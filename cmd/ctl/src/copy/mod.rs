@@ -60,15 +60,8 @@ pub(super) struct RetainedArgs {
     timeout: u64,
 }
 
-impl CopyCommand {
-    pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        let Self::Retained(args) = self;
-        args.run(console)
-    }
-}
-
 impl RetainedArgs {
-    fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+    pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         for filter in &self.topic {
             check_filter(filter, &PATTERN_LIMITS)
                 .map_err(|error| CtlError::Usage(format!("{filter:?} is not a topic filter ({error})")))?;

@@ -68,7 +68,7 @@ impl Reader {
                 return Ok(Event::Idle);
             }
             let awaits_response = pinged || !self.subscribing.is_empty();
-            let limit = if awaits_response { self.connection.timeout() } else { self.idle };
+            let limit = if awaits_response { self.connection.timeout } else { self.idle };
             let Some(left) = limit.checked_sub(since.elapsed()) else {
                 if awaits_response {
                     return Err(self.connection.timed_out(DOING));

@@ -28,7 +28,7 @@ pub(super) fn store(
     progress: &mut Progress<'_>,
 ) -> Result<(), CtlError> {
     let connection = target.connect()?;
-    let (limits, is_v5) = (connection.limits(), connection.version() == Version::V5);
+    let (limits, is_v5) = (connection.limits, connection.version == Version::V5);
     if !limits.retain {
         // [MQTT5-3.2.2-14]
         return Err(CtlError::Usage(format!("{target}: the broker retains no messages; enable that first")));
@@ -75,10 +75,10 @@ impl<'a> Writer<'a> {
             let seconds = u32::try_from(left.as_secs() + 1).unwrap_or(u32::MAX);
             PropertyWriter::new(&mut properties).u32(PropertyId::MessageExpiryInterval, seconds);
         }
-        let limits = self.connection.limits();
+        let limits = self.connection.limits;
         let qos = message.qos.min(limits.qos); // [MQTT5-3.2.2-11]
         // At other levels the target says for itself whether it minds.
-        if message.is_mislabelled && qos == QoS::AtMostOnce && self.connection.version() == Version::V5 {
+        if message.is_mislabelled && qos == QoS::AtMostOnce && self.connection.version == Version::V5 {
             self.failures.insert(topic.clone(), "its payload is marked as UTF-8, but is not".to_owned());
             return Ok(());
         }
@@ -86,7 +86,7 @@ impl<'a> Writer<'a> {
         let properties = PublishProperties { all: Properties::new(&properties), ..PublishProperties::default() };
         let publish = Publish { dup: false, qos, retain: true, topic, packet_id, properties, payload };
         let mut bytes = Vec::new();
-        encode(&Packet::Publish(publish), self.connection.version(), &mut bytes);
+        encode(&Packet::Publish(publish), self.connection.version, &mut bytes);
         if bytes.len() > limits.packet_bytes as usize {
             // [MQTT5-3.2.2-15]
             let reason = format!("its packet has {} bytes, the target accepts {}", bytes.len(), limits.packet_bytes);
@@ -110,7 +110,7 @@ impl<'a> Writer<'a> {
     fn receive(&mut self) -> Result<(), CtlError> {
         const DOING: &str = "waiting for acknowledgements";
         let mut release = None;
-        let received = self.connection.receive(DOING, self.connection.timeout(), |packet| match packet {
+        let received = self.connection.receive(DOING, self.connection.timeout, |packet| match packet {
             Packet::PubRec(ack) if !ack.reason.is_error() => release = Some(ack.packet_id),
             Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack) => {
                 if let Some(topic) = self.in_flight.remove(&ack.packet_id).filter(|_| ack.reason.is_error()) {
