@@ -295,11 +295,7 @@ impl ConnectorConfig {
             max_mib: self.max_mib,
             when_full: self.when_full,
             keep_s: self.keep_s,
-            ack_timeout_s: None,
-            max_deliveries: None,
-            retry_delay_ms: None,
-            jobs_per_worker: None,
-            keep_order: None,
+            ..QueueConfig::default()
         }
     }
 }

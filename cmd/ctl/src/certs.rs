@@ -115,11 +115,8 @@ fn make_node(console: &mut Console<'_>, destination: &Destination, name: &str, d
     let certificate = params.signed_by(&key, &issuer)?;
     let (certificate, key) = (certificate.pem(), key.serialize_pem());
     let file = |path: &Path, text: &str| PemFile { name: path.display().to_string(), bytes: text.into() };
-    Certificates::new(&ClusterPem {
-        ca,
-        certificate: file(&pair.certificate, &certificate),
-        key: file(&pair.key, &key),
-    })?;
+    let pem = ClusterPem { ca, certificate: file(&pair.certificate, &certificate), key: file(&pair.key, &key) };
+    Certificates::new(&pem)?;
     pair.write(&certificate, &key)?;
     pair.report(console, "copy both to the node, and ca.pem with them")
 }
@@ -155,10 +152,8 @@ fn check_name(name: &str) -> Result<(), CtlError> {
 
 /// The issuer, and the CA's expiry time in seconds since 1970.
 fn issuer(ca: &PemFile, key: &PemFile) -> Result<(Issuer<'static, KeyPair>, u64), CtlError> {
-    let fault = |file: &PemFile, problem: &str| CtlError::CertificateFile {
-        file: file.name.clone(),
-        problem: problem.to_owned(),
-    };
+    let fault =
+        |file: &PemFile, problem: &str| CtlError::CertificateFile { file: file.name.clone(), problem: problem.into() };
     let der = CertificateDer::from_pem_slice(&ca.bytes).map_err(|_| fault(ca, "has no certificate in PEM"))?;
     let (_, certificate) =
         x509_parser::parse_x509_certificate(&der).map_err(|_| fault(ca, "has a certificate that cannot be read"))?;
@@ -183,41 +178,37 @@ fn read(path: &Path) -> Result<PemFile, CtlError> {
 }
 
 /// The paths of a certificate and its key.
-struct Pair {
-    dir: PathBuf,
+struct Pair<'a> {
+    destination: &'a Destination,
     certificate: PathBuf,
     key: PathBuf,
-    force: bool,
 }
 
-impl Pair {
+impl<'a> Pair<'a> {
     /// Fails if either file exists, unless `--force` is given.
-    fn new(destination: &Destination, name: &str) -> Result<Self, CtlError> {
+    fn new(destination: &'a Destination, name: &str) -> Result<Self, CtlError> {
         let path = |ending: &str| destination.dir.join(format!("{name}.{ending}"));
-        let (dir, force) = (destination.dir.clone(), destination.force);
-        let pair = Self { dir, certificate: path("pem"), key: path("key"), force };
+        let pair = Self { destination, certificate: path("pem"), key: path("key") };
         // `write` checks this too. Checking early avoids writing one file without the other.
         let taken = [&pair.certificate, &pair.key].into_iter().find(|path| fs::symlink_metadata(path).is_ok());
-        if let Some(path) = taken.filter(|_| !pair.force) {
+        if let Some(path) = taken.filter(|_| !destination.force) {
             return Err(CtlError::Exists { path: path.clone() });
         }
         Ok(pair)
     }
 
     fn write(&self, certificate: &str, key: &str) -> Result<(), CtlError> {
-        fs::create_dir_all(&self.dir).map_err(CtlError::file(&self.dir, "make it"))?;
+        fs::create_dir_all(&self.destination.dir).map_err(CtlError::file(&self.destination.dir, "make it"))?;
         self.write_one(&self.key, key, KEY_MODE)?;
         self.write_one(&self.certificate, certificate, CERTIFICATE_MODE)
     }
 
     fn write_one(&self, path: &Path, text: &str, mode: u32) -> Result<(), CtlError> {
-        if self.force {
-            match fs::remove_file(path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(CtlError::file(path, "replace it")(error));
-                }
-                _ => {}
-            }
+        if self.destination.force
+            && let Err(error) = fs::remove_file(path)
+            && error.kind() != ErrorKind::NotFound
+        {
+            return Err(CtlError::file(path, "replace it")(error));
         }
         let create = |error: std::io::Error| match error.kind() {
             ErrorKind::AlreadyExists => CtlError::Exists { path: path.to_owned() },

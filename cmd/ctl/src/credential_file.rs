@@ -94,12 +94,10 @@ impl Edit {
             None => path.to_owned(),
         };
         let lock = lock_path(&path);
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&lock).map_err(|error| {
-            if error.kind() == ErrorKind::AlreadyExists {
-                CtlError::Busy { lock: lock.clone() }
-            } else {
-                CtlError::file(&lock, "create it")(error)
-            }
+        let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&lock);
+        let file = created.map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => CtlError::Busy { lock: lock.clone() },
+            _ => CtlError::file(&lock, "create it")(error),
         })?;
         let mut edit = Self { path, lock, file, lines: Vec::new() };
         if let Some(metadata) = existing {
@@ -131,16 +129,12 @@ impl Edit {
     /// Sets the credential of `login`. Returns whether it replaced one.
     pub(crate) fn set(&mut self, login: &str, credential: &str) -> bool {
         let line = format!("{login}:{credential}");
-        match self.lines.iter_mut().find(|line| is_of(line, login)) {
-            Some(old) => {
-                *old = line;
-                true
-            }
-            None => {
-                self.lines.push(line);
-                false
-            }
+        if let Some(old) = self.lines.iter_mut().find(|line| is_of(line, login)) {
+            *old = line;
+            return true;
         }
+        self.lines.push(line);
+        false
     }
 
     /// Removes the credential of `login`. Returns whether there was one.
@@ -155,18 +149,11 @@ impl Edit {
     /// # Errors
     /// [`CtlError::File`]; the file is as it was then.
     pub(crate) fn commit(mut self) -> Result<(), CtlError> {
-        let mut content = self.lines.join("\n");
-        if !content.is_empty() {
-            content.push('\n');
-        }
+        let content: String = self.lines.iter().flat_map(|line| [line, "\n"]).collect();
         let written = self.file.write_all(content.as_bytes()).and_then(|()| self.file.sync_all());
         written.map_err(CtlError::file(&self.lock, "write it"))?;
         fs::rename(&self.lock, &self.path).map_err(CtlError::file(&self.path, "replace it"))?;
-        let directory = match self.path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        let synced = File::open(directory).and_then(|directory| directory.sync_all());
+        let synced = File::open(self.path.with_file_name(".")).and_then(|directory| directory.sync_all());
         synced.map_err(CtlError::file(&self.path, "sync the directory of it"))
     }
 }

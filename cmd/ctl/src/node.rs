@@ -39,10 +39,7 @@ pub(crate) enum NodeCommand {
         no_wait: bool,
     },
     /// Return a draining or drained node to service.
-    Undrain {
-        #[command(flatten)]
-        node: NodeOptions,
-    },
+    Undrain(NodeOptions),
     /// Remove a dead or drained node permanently; other nodes take its place. A drained node then exits.
     Remove {
         /// Id of the node, as `bifroctl cluster` shows it.
@@ -76,7 +73,7 @@ impl NodeCommand {
                 print(console, &node.admin.command(route::DrainNode, &Body(NodeName { node: id.clone() }))?)?;
                 if *no_wait { Ok(()) } else { watch(console, &node.admin, &id) }
             }
-            Self::Undrain { node } => {
+            Self::Undrain(node) => {
                 let id = node.id(console)?;
                 print(console, &node.admin.command(route::UndrainNode, &Body(NodeName { node: id }))?)
             }
@@ -150,10 +147,8 @@ fn watch(console: &mut Console<'_>, admin: &Admin, id: &str) -> Result<(), CtlEr
         let node = page.nodes.iter().find(|node| node.id == id);
         let node = node.ok_or_else(|| CtlError::Usage(format!("{id} is no longer in the cluster")))?;
         if !node.is_up() {
-            return Err(CtlError::Usage(format!(
-                "{id} is {} and was not drained; if it returns, the drain continues",
-                node.status
-            )));
+            let problem = format!("{id} is {} and was not drained; if it returns, the drain continues", node.status);
+            return Err(CtlError::Usage(problem));
         }
         if !node.draining {
             return Err(CtlError::Usage(format!("{id} is no longer draining")));

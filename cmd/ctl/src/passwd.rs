@@ -31,10 +31,7 @@ pub(crate) enum PasswdCommand {
         password_stdin: bool,
     },
     /// Remove a user.
-    Delete {
-        #[command(flatten)]
-        account: Account,
-    },
+    Delete(Account),
     /// Check a user's password; exit code 1 if it is wrong.
     Verify {
         #[command(flatten)]
@@ -58,10 +55,7 @@ pub(crate) struct Account {
 
 impl Account {
     fn login(&self) -> Result<String, CtlError> {
-        let login = match &self.tenant {
-            Some(tenant) => format!("{tenant}/{}", self.user),
-            None => self.user.clone(),
-        };
+        let login = self.tenant.as_ref().map_or_default(|tenant| format!("{tenant}/")) + &self.user;
         parse_login(&login).map_err(CtlError::Usage)?;
         if login.trim_start() != login || login.starts_with('#') {
             return Err(CtlError::Usage(format!("the login {login:?} would be read as a comment or lose its blanks")));
@@ -77,7 +71,7 @@ impl PasswdCommand {
                 let iterations = scram.then_some(*iterations).and_then(NonZeroU32::new);
                 add(console, account, iterations, *password_stdin)
             }
-            Self::Delete { account } => delete(console, account),
+            Self::Delete(account) => delete(console, account),
             Self::Verify { account, password_stdin } => verify(console, account, *password_stdin),
         }
     }

@@ -142,10 +142,8 @@ impl ClientsArgs {
                 let ClientQuery { tenant, user, .. } = conditions.list_of("")?;
                 refuse_flag("user", user.is_some())?;
                 shell.print_pages(conditions.limit, REFUSALS, |shell, Paging { limit, .. }| {
-                    shell.call(
-                        route::ListRefusals,
-                        Query(RefusalQuery { tenant: tenant.clone(), client_id: client.clone(), limit }),
-                    )
+                    let query = RefusalQuery { tenant: tenant.clone(), client_id: client.clone(), limit };
+                    shell.call(route::ListRefusals, Query(query))
                 })
             }
         }

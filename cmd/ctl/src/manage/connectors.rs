@@ -7,7 +7,7 @@ use crate::error::CtlError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, Resumption, TrialResult, route};
-use bifro_api_types::messages::{MessageProperties, NewMessage};
+use bifro_api_types::messages::NewMessage;
 use bifro_api_types::queues::{QueueName, QueuesQuery};
 use bifro_api_types::request::{Body, Query};
 use bifro_events::logging::printable;
@@ -185,17 +185,8 @@ impl Trial {
             Some(file) => std::fs::read(file).map_err(CtlError::file(file, "read it"))?,
             None => self.payload.clone().into_bytes(),
         };
-        Ok(self.topic.clone().map(|topic| NewMessage {
-            tenant: None,
-            topic,
-            payload: None,
-            payload_base64: Some(STANDARD.encode(payload)),
-            payload_json: None,
-            qos: 1,
-            retain: false,
-            expiry_s: None,
-            properties: MessageProperties::default(),
-        }))
+        let payload_base64 = Some(STANDARD.encode(payload));
+        Ok(self.topic.clone().map(|topic| NewMessage { topic, payload_base64, qos: 1, ..NewMessage::default() }))
     }
 }
 

@@ -68,11 +68,8 @@ impl Content {
         let mut payload = self.message.clone().unwrap_or_default().into_bytes();
         match &self.file {
             Some(file) if file.as_os_str() == "-" => {
-                shell
-                    .console
-                    .input
-                    .read_to_end(&mut payload)
-                    .map_err(|source| CtlError::Input { what: "standard input", source })?;
+                let read = shell.console.input.read_to_end(&mut payload);
+                read.map_err(|source| CtlError::Input { what: "standard input", source })?;
             }
             Some(file) => payload = std::fs::read(file).map_err(CtlError::file(file, "read it"))?,
             None => {}
@@ -90,17 +87,12 @@ impl Content {
 }
 
 impl Message {
-    fn body(
-        &self,
-        shell: &mut Shell<'_, '_>,
-        tenant: Option<&str>,
-        retain: bool,
-    ) -> Result<Body<NewMessage>, CtlError> {
+    fn body(&self, shell: &mut Shell<'_, '_>, tenant: Option<String>, retain: bool) -> Result<NewMessage, CtlError> {
         let payload = self.content.payload(shell)?;
         let properties = MessageProperties { response_topic: self.response_topic.clone(), ..self.content.properties() };
         let too_long = |_| CtlError::Usage(format!("--expiry: MQTT allows at most {} s", u32::MAX));
-        Ok(Body(NewMessage {
-            tenant: tenant.map(str::to_owned),
+        Ok(NewMessage {
+            tenant,
             topic: self.content.topic.clone(),
             payload: None,
             payload_base64: Some(STANDARD.encode(payload)),
@@ -109,7 +101,7 @@ impl Message {
             retain,
             expiry_s: self.expiry.map(u32::try_from).transpose().map_err(too_long)?,
             properties,
-        }))
+        })
     }
 }
 
@@ -130,9 +122,9 @@ pub(crate) struct PublishArgs {
 
 impl PublishArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
-        let mut body = self.content.body(shell, self.tenant.as_deref(), self.retain)?;
-        body.0.topic = with_delay(&body.0.topic, self.delay);
-        let receipt = shell.call(Publish, body)?;
+        let mut body = self.content.body(shell, self.tenant.clone(), self.retain)?;
+        body.topic = with_delay(&body.topic, self.delay);
+        let receipt = shell.call(Publish, Body(body))?;
         let receivers = receipt.receivers.map_or_else(|| "unknown".to_owned(), |count| count.to_string());
         match receipt.due_at {
             Some(due_at) => shell.report(&receipt, &format!("due at {due_at}; receivers now: {receivers}")),
@@ -190,20 +182,17 @@ impl RetainedArgs {
                 print_payload(shell, &answer, &answer.message)
             }
             (Some(RetainedCommand::Set(message)), None) => {
-                let body = message.body(shell, tenant.as_deref(), true)?;
-                shell.change(route::SetRetained, body, "messages set")
+                let body = message.body(shell, tenant.clone(), true)?;
+                shell.change(route::SetRetained, Body(body), "messages set")
             }
             (Some(RetainedCommand::Delete { topic: Some(topic), .. }), None) => {
                 shell.change(route::DeleteRetained, one(topic), "messages deleted")
             }
-            (Some(RetainedCommand::Delete { topic: None, yes }), Some(filter)) => delete_matching(
-                shell,
-                route::DeleteMatching,
-                |cursor| {
-                    Query(DeleteQuery { tenant: tenant.clone(), filter: filter.clone(), dry_run: Some(!yes), cursor })
-                },
-                "deleted",
-            ),
+            (Some(RetainedCommand::Delete { topic: None, yes }), Some(filter)) => {
+                let query = DeleteQuery { tenant: tenant.clone(), filter, dry_run: Some(!yes), cursor: None };
+                let at_cursor = |cursor| Query(DeleteQuery { cursor, ..query.clone() });
+                delete_matching(shell, route::DeleteMatching, at_cursor, "deleted")
+            }
             _ => Err(CtlError::Usage("give a topic; or, to list or delete, --filter instead".to_owned())),
         }
     }
@@ -221,15 +210,12 @@ pub(super) fn print_payload(shell: &mut Shell<'_, '_>, answer: &impl serde::Seri
 }
 
 /// `done` says what happens to the messages.
-pub(super) fn delete_matching<E>(
+pub(super) fn delete_matching<E: Endpoint<Answer = Deleted>>(
     shell: &mut Shell<'_, '_>,
     route: E,
     at_cursor: impl Fn(Option<String>) -> E::Request,
     done: &str,
-) -> Done
-where
-    E: Endpoint<Answer = Deleted>,
-{
+) -> Done {
     let mut sum = shell.call(route, at_cursor(None))?;
     while let cursor @ Some(_) = sum.next_cursor.take() {
         let part = shell.call(route, at_cursor(cursor))?;

@@ -7,7 +7,7 @@ use bifro_access::accounts::check_rules;
 use bifro_access::auth::source;
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::request::{Body, Nothing, Query};
-use bifro_api_types::rules::{AccessQuery, NewRules, RuleScope, Rules, RulesChanged, RulesQuery, route};
+use bifro_api_types::rules::{AccessQuery, NewRules, RuleScope, Rules, RulesQuery, route};
 use bifro_api_types::tenants::TenantQuery;
 use bifro_events::logging::printable;
 use bifro_transport::files;
@@ -105,36 +105,29 @@ impl Whose {
 impl RulesArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
         let tenant = self.tenant.clone();
-        match &self.command {
-            None | Some(RulesCommand::List) => shell.list(route::ListRules, TenantQuery { tenant }, None, RULES),
+        let (changed, what) = match &self.command {
+            None | Some(RulesCommand::List) => {
+                return shell.list(route::ListRules, TenantQuery { tenant }, None, RULES);
+            }
+            Some(RulesCommand::Import { file }) => return import(shell, tenant.as_deref(), file),
             Some(RulesCommand::Set { whose, rules, file }) => {
                 let (scope, name) = whose.scope_and_name();
                 let text = file.as_ref().map(|file| files::read_text(file, FILE_BYTES_MAX)).transpose()?;
                 let rules = text.map_or_else(|| rules.clone(), |text| text.lines().map(str::to_owned).collect());
-                let changed = shell.call(route::SetRules, Body(NewRules { tenant, scope, name, rules }))?;
-                report(shell, &changed, "rules set")
+                (shell.call(route::SetRules, Body(NewRules { tenant, scope, name, rules }))?, "rules set")
             }
-            Some(RulesCommand::Add(edit)) => {
-                let changed = shell.call(route::AddRules, edit.request(tenant))?;
-                report(shell, &changed, "rules added")
-            }
+            Some(RulesCommand::Add(edit)) => (shell.call(route::AddRules, edit.request(tenant))?, "rules added"),
             Some(RulesCommand::Remove(edit)) => {
-                let changed = shell.call(route::RemoveRules, edit.request(tenant))?;
-                report(shell, &changed, "rules removed")
+                (shell.call(route::RemoveRules, edit.request(tenant))?, "rules removed")
             }
             Some(RulesCommand::Delete(whose)) => {
                 let (scope, name) = whose.scope_and_name();
-                let changed = shell.call(route::DeleteRules, Query(RulesQuery { tenant, scope, name }))?;
-                report(shell, &changed, "lists deleted")
+                (shell.call(route::DeleteRules, Query(RulesQuery { tenant, scope, name }))?, "lists deleted")
             }
-            Some(RulesCommand::Import { file }) => import(shell, tenant.as_deref(), file),
-        }
+        };
+        changed.warnings.iter().for_each(|warning| shell.note(&printable(warning)));
+        shell.report(&changed, &format!("{what}: {}", changed.count))
     }
-}
-
-fn report(shell: &mut Shell<'_, '_>, changed: &RulesChanged, what: &str) -> Done {
-    changed.warnings.iter().for_each(|warning| shell.note(&printable(warning)));
-    shell.report(changed, &format!("{what}: {}", changed.count))
 }
 
 fn import(shell: &mut Shell<'_, '_>, tenant: Option<&str>, file: &Path) -> Done {
@@ -216,11 +209,9 @@ impl AccessArgs {
             true => "allowed",
             false => "denied",
         };
-        let doubt = decision.unknown.as_deref().map(|why| format!("\nunknown after a login: {}", printable(why)));
-        shell.report(
-            &decision,
-            &format!("{verdict}: {}{}", printable(&decision.decided_by), doubt.unwrap_or_default()),
-        )?;
+        let doubt =
+            decision.unknown.as_deref().map_or_default(|why| format!("\nunknown after a login: {}", printable(why)));
+        shell.report(&decision, &format!("{verdict}: {}{doubt}", printable(&decision.decided_by)))?;
         let denied = CtlError::Problem { status: 403, detail: format!("the client may not {action}") };
         decision.allowed.ok_or(denied)
     }

@@ -181,10 +181,8 @@ fn generate<'a>(rows: impl Iterator<Item = &'a mut UserRow>, path: &Path) -> Don
         row.password_hash = Some(hash);
     }
     if path.exists() {
-        return Err(CtlError::Usage(format!(
-            "{}: exists already, and nothing was imported: name a new file",
-            path.display()
-        )));
+        let problem = format!("{}: exists already, and nothing was imported: name a new file", path.display());
+        return Err(CtlError::Usage(problem));
     }
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(table.as_bytes()).and_then(|()| file.sync_all()))

@@ -127,12 +127,8 @@ impl UsersArgs {
         let query = |Named { user }: &Named| Query(UserQuery { tenant: self.tenant.clone(), user: user.clone() });
         let change = match self.command.as_ref().unwrap_or(&UsersCommand::List { prefix: None }) {
             UsersCommand::List { prefix } => {
-                return shell.list(
-                    route::ListUsers,
-                    UsersQuery { tenant, prefix: prefix.clone(), with_hashes: None },
-                    None,
-                    USERS,
-                );
+                let query = UsersQuery { tenant, prefix: prefix.clone(), with_hashes: None };
+                return shell.list(route::ListUsers, query, None, USERS);
             }
             UsersCommand::Show(user) => return shell.show(route::ShowUser, query(user)),
             UsersCommand::Delete(user) => return shell.change(route::DeleteUser, query(user), "users deleted"),
@@ -151,12 +147,8 @@ impl UsersArgs {
             }
             UsersCommand::Password { credentials, keep_old } => {
                 let password_hash = credentials.hash(shell)?;
-                UserChange {
-                    generate_secret: password_hash.is_none(),
-                    password_hash,
-                    keep_old_s: *keep_old,
-                    ..of(&credentials.user)
-                }
+                let generate_secret = password_hash.is_none();
+                UserChange { generate_secret, password_hash, keep_old_s: *keep_old, ..of(&credentials.user) }
             }
             UsersCommand::Roles { user, roles } => UserChange { roles: Some(roles.clone()), ..of(user) },
             UsersCommand::Disable(Named { user }) => UserChange { disabled: Some(true), ..of(user) },
