@@ -12,6 +12,7 @@ use crate::message::Message;
 use crate::time::Instant;
 use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use core::task::Waker;
 use core::time::Duration;
 
 /// The [part](Quota::part) of a rate is counted in thousandths, so that many nodes can share a low rate.
@@ -129,17 +130,13 @@ impl Account {
     /// How long it takes until the bucket of a rate has room again. `None` if it has room.
     fn wait(&self, now: Instant) -> Option<Duration> {
         let wait = self.owed(self.rate()?, 1, now).checked_sub(Duration::from_secs(1)).filter(|wait| !wait.is_zero());
-        let wait = wait.filter(|_| self.debt.load(Relaxed) > 0);
-        self.note(wait.is_none());
-        wait
+        wait.filter(|_| self.debt.load(Relaxed) > 0)
     }
 
-    fn note(&self, is_admitted: bool) -> bool {
-        if !is_admitted {
-            self.has_refused.store(true, Relaxed);
-            self.has_demand.store(true, Relaxed);
-        }
-        is_admitted
+    /// Marks a refusal. Returns whether it is the first since [`Quota::take_demand`].
+    fn mark_refusal(&self) -> bool {
+        self.has_refused.store(true, Relaxed);
+        !self.has_demand.swap(true, Relaxed)
     }
 }
 
@@ -173,6 +170,8 @@ pub struct Quota {
     logins: Account,
     /// See [`Quota::charge_forwarded`].
     forwarded: [Account; FanOut::ALL.len()],
+    /// See [`Quota::waking`].
+    on_demand: Option<Waker>,
 }
 
 impl Quota {
@@ -184,9 +183,31 @@ impl Quota {
         quota
     }
 
+    /// Wakes `waker` when [`Self::take_demand`] has something new, so that a node asks for a larger part at once.
+    #[must_use]
+    pub fn waking(self, waker: Waker) -> Self {
+        Self { on_demand: Some(waker), ..self }
+    }
+
     #[inline]
     const fn of(&self, resource: Resource) -> &Account {
         &self.accounts[resource.index()]
+    }
+
+    /// Records a refusal, and returns `is_admitted`.
+    #[inline]
+    fn note(&self, account: &Account, is_admitted: bool) -> bool {
+        if !is_admitted && account.mark_refusal() {
+            self.on_demand.iter().for_each(Waker::wake_by_ref);
+        }
+        is_admitted
+    }
+
+    /// As [`Account::wait`], for a client. A wait counts as a refusal.
+    fn client_wait(&self, account: &Account, now: Instant) -> Option<Duration> {
+        let wait = account.wait(now);
+        self.note(account, wait.is_none());
+        wait
     }
 
     /// Replaces the limits; what is in use stays.
@@ -337,7 +358,7 @@ impl Quota {
     /// Whether [`Self::acquire`] would succeed. It reserves nothing.
     pub fn has_room(&self, resource: Resource, amount: u64) -> bool {
         let account = self.of(resource);
-        account.note(account.level_max().is_none_or(|most| self.used(resource).saturating_add(amount) <= most))
+        self.note(account, account.level_max().is_none_or(|most| self.used(resource).saturating_add(amount) <= most))
     }
 
     /// All that was spent of a rate while it had a limit.
@@ -357,7 +378,7 @@ impl Quota {
         if !is_admitted {
             account.used.fetch_sub(amount, Relaxed);
         }
-        account.note(is_admitted)
+        self.note(account, is_admitted)
     }
 
     /// The key of the first resource in `among` that has refused a request, and clears that mark. Lets a caller that
@@ -381,7 +402,16 @@ impl Quota {
     /// Spends `amount` of a rate, or returns false and spends nothing. An empty bucket takes any amount.
     pub fn spend(&self, resource: Resource, amount: u64, now: Instant) -> bool {
         debug_assert!(resource.is_rate());
-        spend(self.of(resource), amount, now)
+        self.spend_from(self.of(resource), amount, now)
+    }
+
+    fn spend_from(&self, account: &Account, amount: u64, now: Instant) -> bool {
+        let Some(rate) = account.rate() else { return true };
+        let is_admitted = account.owed(rate, amount, now) <= Duration::from_secs(1) || account.debt.load(Relaxed) == 0;
+        if is_admitted {
+            account.charge(amount, now);
+        }
+        self.note(account, is_admitted)
     }
 
     /// Spends `amount` of a rate, even beyond its limit. The next client must then wait for it.
@@ -399,7 +429,7 @@ impl Quota {
         if is_admitted {
             account.charge(amount, now);
         }
-        account.note(is_admitted)
+        self.note(account, is_admitted)
     }
 
     /// As [`Self::borrow`], for both rates of retained messages. Clearing a topic is free.
@@ -428,13 +458,16 @@ impl Quota {
     }
 
     fn longest_wait(&self, rates: &[Resource], now: Instant) -> Option<(Duration, Resource)> {
-        rates.iter().filter_map(|&rate| Some((self.of(rate).wait(now)?, rate))).max_by_key(|(wait, _)| *wait)
+        rates
+            .iter()
+            .filter_map(|&rate| Some((self.client_wait(self.of(rate), now)?, rate)))
+            .max_by_key(|(wait, _)| *wait)
     }
 
     /// Counts a login whose check is costly, at the rate of CONNECTs. It has a bucket of its own, so that wrong
     /// passwords do not keep out clients that need no costly check.
     pub fn logins(&self, now: Instant) -> bool {
-        spend(&self.logins, 1, now)
+        self.spend_from(&self.logins, 1, now)
     }
 
     /// Replaces `counted` with `held` in the memory of subscriptions and their routes.
@@ -473,14 +506,14 @@ impl Quota {
         let account = self.of(Resource::TotalSessionMemoryBytes);
         let Some(most) = account.level_max() else { return false };
         let is_at = |bytes: &AtomicU64, percent| bytes.load(Relaxed) * 100 >= most.saturating_mul(percent);
-        !account.note(!is_at(&account.used, percent) || !is_at(&self.unsent_bytes, unsent_percent))
+        !self.note(account, !is_at(&account.used, percent) || !is_at(&self.unsent_bytes, unsent_percent))
     }
 
     /// Whether the session memory, together with that of subscriptions and routes, leaves room for a subscription.
     pub fn has_memory_for_filter(&self) -> bool {
         let account = self.of(Resource::TotalSessionMemoryBytes);
         let held = account.used.load(Relaxed) + self.filter_bytes.load(Relaxed);
-        account.note(account.level_max().is_none_or(|most| held < most))
+        self.note(account, account.level_max().is_none_or(|most| held < most))
     }
 
     /// The steps that recent searches for the receivers of a topic have taken. 0 if they were cheap.
@@ -498,15 +531,6 @@ impl Quota {
             self.match_steps.store(if steps < CHEAP_STEPS { 0 } else { steps }, Relaxed);
         }
     }
-}
-
-fn spend(account: &Account, amount: u64, now: Instant) -> bool {
-    let Some(rate) = account.rate() else { return true };
-    let is_admitted = account.owed(rate, amount, now) <= Duration::from_secs(1) || account.debt.load(Relaxed) == 0;
-    if is_admitted {
-        account.charge(amount, now);
-    }
-    account.note(is_admitted)
 }
 
 fn replace(counter: &AtomicU64, counted: u64, held: u64) {
@@ -594,5 +618,29 @@ mod tests {
         assert_eq!([16, 15].map(|bytes| quota.has_room(QUEUED, bytes)), [false, true]);
         assert_eq!([16, 15, 1].map(|bytes| quota.acquire_queued(RangeIdx(0), bytes)), [false, true, false]);
         assert_eq!(quota.used(QUEUED), 165);
+    }
+
+    #[test]
+    fn only_a_client_with_a_new_demand_wakes() {
+        struct Count(AtomicU32);
+        impl alloc::task::Wake for Count {
+            fn wake(self: alloc::sync::Arc<Self>) {
+                self.0.fetch_add(1, Relaxed);
+            }
+        }
+        let (wakes, now) = (alloc::sync::Arc::new(Count(0.into())), Instant::from_micros(1));
+        let limits =
+            QuotaLimits { total_connections: 1, total_transient_fan_out_bytes_per_second: 1, ..QuotaLimits::default() };
+        let quota = Quota::new(&limits).waking(wakes.clone().into());
+        let connect = || (quota.acquire(Resource::TotalConnections, 1), wakes.0.load(Relaxed));
+        assert_eq!([connect(), connect(), connect()], [(true, 0), (false, 1), (false, 1)]);
+        assert!(quota.take_demand(Resource::TotalConnections));
+        assert_eq!(connect(), (false, 2));
+
+        quota.charge(FanOut::Transient.rate(), 100, now);
+        assert!(quota.is_overdrawn(FanOut::Transient, now) && quota.take_demand(FanOut::Transient.rate()));
+        assert_eq!(wakes.0.load(Relaxed), 2, "a look at the debt wakes nobody");
+        assert!(quota.publish_wait(false, now).is_some());
+        assert_eq!(wakes.0.load(Relaxed), 3);
     }
 }

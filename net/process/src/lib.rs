@@ -3,6 +3,7 @@
 //! Logins and events use these types too. In a crate of their own, they compile without waiting for the broker.
 
 mod counters;
+mod demand;
 mod hooks;
 mod observers;
 mod settings;

@@ -1,5 +1,6 @@
 //! The registry of all tenants of the process. Each shard caches it.
 
+use crate::demand::Demand;
 use bifro_core::ids::TenantIdx;
 use bifro_core::metrics::TenantTraffic;
 use bifro_core::settings::{FanOut, Quota, QuotaLimits, QuotaScope, TenantSettings};
@@ -47,14 +48,17 @@ impl Inner {
 
 /// All tenants known to this process.
 #[derive(Debug)]
-pub struct TenantRegistry(Mutex<Inner>);
+pub struct TenantRegistry {
+    inner: Mutex<Inner>,
+    demand: Arc<Demand>,
+}
 
 impl TenantRegistry {
     /// A registry that knows the default tenant.
     pub fn new(policy: Arc<dyn TenantPolicy>) -> Self {
         let inner =
             Inner { policy, by_name: HashMap::new(), tenants: Vec::new(), nodes: None, traffic: HashMap::new() };
-        let registry = Self(Mutex::new(inner));
+        let registry = Self { inner: Mutex::new(inner), demand: Arc::default() };
         let default = registry.intern(&DEFAULT_TENANT.into());
         assert_eq!(default.map(|tenant| tenant.idx), Some(TenantIdx(0)));
         registry
@@ -71,7 +75,7 @@ impl TenantRegistry {
             return None;
         }
         let (settings, limits) = inner.policy.policy(name);
-        let quota = Arc::new(Quota::new(&limits));
+        let quota = Arc::new(Quota::new(&limits).waking(self.demand.clone().into()));
         quota.set_suspended(settings.suspended);
         quota.divide(inner.nodes_of(&settings));
         let idx = TenantIdx(u32::try_from(index).expect("it is below TENANTS_MAX"));
@@ -124,6 +128,11 @@ impl TenantRegistry {
         inner.tenants.iter().filter(|tenant| inner.nodes_of(&tenant.settings).is_some()).cloned().collect()
     }
 
+    /// Waits until the quota of some tenant has a [new demand](Quota::waking). Only one task may wait.
+    pub async fn demand(&self) {
+        self.demand.wait().await;
+    }
+
     /// The rates of fan-out for which other nodes must hold back their publishers.
     pub fn overdrawn(&self, now: Instant) -> Vec<(String, FanOut)> {
         let inner = self.lock();
@@ -148,6 +157,6 @@ impl TenantRegistry {
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
         // The registry is changed only by pushes and whole replacements, so it is valid even after a panic elsewhere.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

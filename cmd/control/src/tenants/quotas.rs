@@ -131,7 +131,7 @@ async fn report(quotas: Arc<Quotas>) {
             let _ = quotas.peers.call(&coordinator, AskForRound {}).await;
         }
         tokio::time::sleep(rest).await;
-        let _ = tokio::time::timeout(INTERVAL, quotas.local.reporter.quota_reached.notified()).await;
+        let _ = tokio::time::timeout(INTERVAL, quotas.local.registry.demand()).await;
     }
 }
 

@@ -12,11 +12,10 @@ pub use tap::{Spec, Tap, Taps};
 
 use crate::clock::ClusterClock;
 use crate::logging::EventLog;
-use bifro_core::event::{EventKind, Setting};
+use bifro_core::event::EventKind;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_process::EventSink;
 use std::sync::{Arc, OnceLock};
-use tokio::sync::Notify;
 
 /// Takes the events of all shards of a node.
 #[derive(Debug)]
@@ -27,16 +26,14 @@ pub struct Reporter {
     pub process: OnceLock<(NodeId, u64)>,
     pub refusals: refusals::Refusals,
     pub reconnects: reconnects::Reconnects,
-    /// A quota has refused something.
-    pub quota_reached: Notify,
     /// The tap of `admin.events_url`, and the kinds of the log's events that go to it.
     pub webhook: OnceLock<(Arc<Tap>, Vec<EventKind>)>,
 }
 
 impl Reporter {
     pub fn new(clock: ClusterClock, log: Arc<EventLog>) -> Self {
-        let (process, refusals, reconnects, quota_reached, webhook) = Default::default();
-        Self { clock, log, process, refusals, reconnects, quota_reached, webhook }
+        let (process, refusals, reconnects, webhook) = Default::default();
+        Self { clock, log, process, refusals, reconnects, webhook }
     }
 
     fn node(&self) -> NodeId {
@@ -59,9 +56,6 @@ impl Reporter {
             self.log.log_event(shard.index(), event);
             self.refusals.note(&self, event);
             self.reconnects.note(event);
-            if matches!(event.setting, Some(Setting::Tenant(key)) if key.starts_with("quota.")) {
-                self.quota_reached.notify_one();
-            }
             if let Some((tap, _)) = self.webhook.get().filter(|(_, kinds)| kinds.contains(&event.kind)) {
                 tap.offer(&self, || event::logged(&self, event));
             }

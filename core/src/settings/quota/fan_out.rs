@@ -42,12 +42,18 @@ impl Quota {
     }
 
     pub(super) fn forwarding_wait(&self, now: Instant) -> Option<(Duration, Resource)> {
-        FanOut::ALL.into_iter().find_map(|kind| Some((self.forwarded[kind as usize].wait(now)?, kind.rate())))
+        FanOut::ALL
+            .into_iter()
+            .find_map(|kind| Some((self.client_wait(&self.forwarded[kind as usize], now)?, kind.rate())))
     }
 
-    /// Whether the other nodes must hold back.
+    /// Whether the other nodes must hold back. A debt counts as demand, but wakes nobody: the caller is the task that
+    /// would be woken.
     pub fn is_overdrawn(&self, kind: FanOut, now: Instant) -> bool {
-        self.of(kind.rate()).wait(now).is_some_and(|wait| wait.as_secs() >= HOLD_S)
+        let account = self.of(kind.rate());
+        let Some(wait) = account.wait(now) else { return false };
+        account.mark_refusal();
+        wait.as_secs() >= HOLD_S
     }
 
     /// Another node is overdrawn. Makes the publishers here wait, unless they have forwarded nothing lately.
@@ -64,7 +70,7 @@ impl Quota {
     /// Whether the rates of fan-out admit a message whose publisher cannot be slowed down.
     pub fn admits_unpaced(&self, now: Instant) -> bool {
         FanOut::ALL.into_iter().all(|kind| {
-            let forwarded = self.forwarded[kind as usize].wait(now);
+            let forwarded = self.client_wait(&self.forwarded[kind as usize], now);
             self.borrow(kind.rate(), 0, now) && forwarded.is_none_or(|wait| wait < RATE_DEBT_MAX)
         })
     }
