@@ -26,7 +26,8 @@ pub enum Action {
 }
 
 /// Allow or deny. The first matching rule decides. If there are rules and none matches, access is denied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Effect {
     /// The action is permitted.
     Allow,
@@ -237,7 +238,7 @@ pub enum AuthOutcome {
 }
 
 /// What a successful authentication establishes.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Grant {
     /// Tenant of the client; none means the tenant of anonymous clients.
     pub tenant: Option<TenantName>,

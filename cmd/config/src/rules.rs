@@ -7,7 +7,6 @@ use super::document::Document;
 use super::error::ConfigError;
 use super::memory::BUDGET_MIB_MIN;
 use bifro_access::auth::config::CertificateField;
-use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_access::auth::{AuthConfig, ProviderKind, insecure};
 use bifro_core::client::Transport;
 use bifro_core::config::address::split_host_port;
@@ -18,7 +17,7 @@ use bifro_core::event::EventKind;
 use bifro_core::settings::AutoSubscription;
 use bifro_core::tenant;
 use bifro_core::traffic::Place;
-use bifro_mqtt::topic::{ParsedFilter, check_name, template};
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits, check_name, template};
 use bifro_transport::stage::tls::RECORD_BYTES;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -351,7 +350,7 @@ fn check_tenant(report: &mut Report<'_, '_>, at: &str, tenant: &TenantConfig) {
         let problem = subscription_problem(subscription).map(|it| format!("topic = {:?}: {it}", subscription.topic));
         report.add(&format!("{at}.auto_subscribe"), problem);
     }
-    let is_topic = |sample: String| sample.is_empty() || check_name(&sample, &PATTERN_LIMITS).is_ok();
+    let is_topic = |sample: String| sample.is_empty() || check_name(&sample, &TopicLimits::HARD).is_ok();
     report.refuse(
         !template::sample(&tenant.settings.response_information).is_some_and(is_topic),
         &format!("{at}.response_information"),
@@ -363,7 +362,7 @@ fn subscription_problem(subscription: &AutoSubscription) -> Option<&'static str>
     let Some(sample) = template::sample(&subscription.topic) else {
         return Some("has an unknown placeholder; use %c, %u or %t");
     };
-    match ParsedFilter::parse(&sample, &PATTERN_LIMITS) {
+    match ParsedFilter::parse(&sample, &TopicLimits::HARD) {
         Err(_) => Some("is not a topic filter"),
         Ok(parsed) if parsed.group.is_some() && subscription.no_local => {
             Some("no_local is not for shared subscriptions")

@@ -3,6 +3,7 @@
 //! A connector's queue never takes what the connector has published. To find longer loops, each message names the
 //! connectors that it has passed.
 
+use crate::record::VIA;
 use crate::target::tenant;
 use crate::template::{Body, Template};
 use crate::{Attempt, CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Outcome, Record, Sink, Target};
@@ -13,9 +14,6 @@ use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use std::borrow::Cow;
 use std::sync::Arc;
-
-/// Bridges and Kafka connectors pass this user property on.
-const VIA: &str = "bifro-via";
 
 /// Marks the copy of a command from the API, which has the id of its request just as the reply has. The value is the
 /// topic of the copy. So the mark is void on the reply of a device that returns all user properties.

@@ -17,6 +17,9 @@ const REPEATED_BYTES_MAX: usize = 16 << 20;
 /// The user property with the id of the record from which a message was made.
 pub(crate) const ID_PROPERTY: &str = "bifro-id";
 
+/// A user property, and in Kafka a header, for each connector that a message has passed. It reveals loops.
+pub(crate) const VIA: &str = "bifro-via";
+
 /// The reason of the dead letter of an expired message.
 pub(crate) const EXPIRED: &str = "it has expired before its delivery; a replay delivers it nevertheless";
 

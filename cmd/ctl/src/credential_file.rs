@@ -8,9 +8,9 @@ use super::error::CtlError;
 use bifro_access::auth::LoadError;
 use bifro_access::auth::hash::PasswordHash;
 use bifro_access::auth::name::parse_login;
-use bifro_access::auth::password::FILE_BYTES_MAX;
 use bifro_access::auth::scram::file::Credential;
 use bifro_access::auth::source;
+use bifro_access::auth::user_file::FILE_BYTES_MAX;
 use bifro_transport::files;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -58,10 +58,10 @@ pub(crate) fn find(path: &Path, login: &str) -> Result<Option<(Format, String)>,
 }
 
 /// Whether `password` matches the credential that [`find`] returned.
-pub(crate) fn is_password(format: Format, rest: &str, login: &str, password: &[u8]) -> bool {
+pub(crate) fn is_password(format: Format, rest: &str, password: &[u8]) -> bool {
     match format {
         Format::Password => PasswordHash::parse(rest.trim()).is_ok_and(|hash| hash.is_of(password)),
-        Format::Scram => Credential::parse(login, rest).is_ok_and(|credential| credential.admits(password)),
+        Format::Scram => Credential::parse(rest).is_ok_and(|credential| credential.admits(password)),
     }
 }
 
@@ -70,7 +70,7 @@ fn parse(line: &str) -> Result<(Format, &str), String> {
     let (login, rest) = line.split_once(':').ok_or("expected `user:` and a credential")?;
     parse_login(login)?;
     if rest.contains(':') {
-        Credential::parse(login, rest).map(|_| (Format::Scram, login))
+        Credential::parse(rest).map(|_| (Format::Scram, login))
     } else {
         PasswordHash::parse(rest.trim()).map(|_| (Format::Password, login))
     }

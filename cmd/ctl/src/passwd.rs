@@ -126,7 +126,7 @@ fn verify(console: &mut Console<'_>, account: &Account, from_stdin: bool) -> Res
         return Err(CtlError::NoSuchUser { path: account.file.clone(), login });
     };
     let password = if from_stdin { read_password(console.input)? } else { ask(console, "Password: ")? };
-    if !is_password(format, &rest, &login, password.as_bytes()) {
+    if !is_password(format, &rest, password.as_bytes()) {
         return Err(CtlError::WrongPassword { login });
     }
     writeln!(console.notes, "{}: the password of {login:?} is right", account.file.display()).map_err(CtlError::output)

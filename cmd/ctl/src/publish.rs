@@ -3,13 +3,12 @@
 use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
-use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_core::delayed::{DELAY_SECONDS_MAX, PREFIX};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, encode};
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::topic::check_name;
+use bifro_mqtt::topic::{TopicLimits, check_name};
 use bifro_transport::files;
 use clap::Args;
 use std::io::{BufRead, BufReader, Read};
@@ -70,7 +69,7 @@ struct Payload {
 impl PublishArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         let topic = with_delay(&self.topic, self.delay);
-        check_name(&topic, &PATTERN_LIMITS)
+        check_name(&topic, &TopicLimits::HARD)
             .map_err(|error| CtlError::Usage(format!("{:?} is not a topic name ({error})", self.topic)))?;
         let whole = self.payload.whole(console.input)?;
         let mut publisher = Publisher { args: self, topic, connection: Connection::open(&self.connect)? };

@@ -3,7 +3,6 @@
 use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
-use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_decode::PAYLOAD_BYTES_MAX;
@@ -11,7 +10,7 @@ use bifro_decode::sparkplug::Viewer;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, SubAck, Subscribe, SubscribeFilter, SubscribeFilters};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::topic::ParsedFilter;
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use clap::Args;
 use std::collections::HashSet;
 use std::io::{self, IsTerminal, Write};
@@ -44,7 +43,7 @@ pub(crate) struct SubscribeArgs {
 impl SubscribeArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         for filter in &self.topic {
-            ParsedFilter::parse(filter, &PATTERN_LIMITS)
+            ParsedFilter::parse(filter, &TopicLimits::HARD)
                 .map_err(|error| CtlError::Usage(format!("{filter:?} is not a topic filter ({error})")))?;
         }
         if self.no_retained && self.connect.version() != Version::V5 {

@@ -28,18 +28,11 @@ impl ShardBeat {
         Self { clock, start: clock.now(), last_us: AtomicU64::new(0) }
     }
 
-    /// The shard is alive.
-    pub fn beat(&self) {
-        self.beat_at(self.clock.now());
-    }
-
     /// What a shard calls in each turn, with the time of the same clock.
     pub fn for_shard(self: Arc<Self>) -> Box<dyn Fn(Instant)> {
-        Box::new(move |now| self.beat_at(now))
-    }
-
-    fn beat_at(&self, now: Instant) {
-        self.last_us.store(now.as_micros().saturating_sub(self.start.as_micros()).max(1), Ordering::Relaxed);
+        Box::new(move |now| {
+            self.last_us.store(now.as_micros().saturating_sub(self.start.as_micros()).max(1), Ordering::Relaxed);
+        })
     }
 
     /// Time since the last beat. Zero before the first, because a shard may take long to recover its data.

@@ -12,8 +12,7 @@ mod queue;
 mod reasons;
 mod repeats;
 
-pub use events::EventLog;
-pub use events::{shown, shown_claim};
+pub use events::{EventLog, shown, shown_claim};
 pub use journal::as_error;
 pub use lines::Lines;
 pub use printable::printable;

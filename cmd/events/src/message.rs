@@ -170,8 +170,7 @@ pub fn show(clock: &ClusterClock, view: &MessageView<'_>, bytes_max: usize) -> S
 
 /// The reverse of [`show`], for a whole payload.
 pub fn rebuild(clock: &ClusterClock, shown: &ShownMessage) -> Result<Arc<Message>, Problem> {
-    check_name(&shown.topic, &crate::selection::ANY_TOPIC)
-        .map_err(|error| Problem::invalid("topic", error.to_string()))?;
+    check_name(&shown.topic, &TopicLimits::HARD).map_err(|error| Problem::invalid("topic", error.to_string()))?;
     let binary = shown.payload_base64.as_deref().map(|text| decode("payload_base64", text)).transpose()?;
     let payload = binary.as_deref().unwrap_or_else(|| shown.payload.as_deref().unwrap_or_default().as_bytes());
     if payload.len() != shown.payload_bytes {

@@ -3,13 +3,8 @@
 use bifro_api_types::clients::Selector;
 use bifro_core::admin::Selection;
 use bifro_core::client::ClientInfo;
-use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits, filter_matches};
 use std::net::SocketAddr;
-
-/// What MQTT itself allows. A tenant's limits may have been higher when a topic was first used.
-pub const ANY_TOPIC: TopicLimits =
-    TopicLimits { bytes_max: 65_535, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: 65_535 };
 
 pub fn address_of(client: &ClientInfo) -> Option<String> {
     client.peer.map(|peer| SocketAddr::new(peer.ip.to_canonical(), peer.port).to_string())
@@ -35,7 +30,7 @@ impl Selection for Selected {
     }
 
     fn has_subscription(&self, full: &str) -> bool {
-        let plain = || ParsedFilter::parse(full, &ANY_TOPIC).map_or(full, |parsed| parsed.filter);
+        let plain = || ParsedFilter::parse(full, &TopicLimits::HARD).map_or(full, |parsed| parsed.filter);
         self.0.filter.as_deref().is_none_or(|filter| filter == full || filter == plain())
             && self.0.topic.as_deref().is_none_or(|topic| filter_matches(plain(), topic))
     }

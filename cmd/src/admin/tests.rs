@@ -195,7 +195,7 @@ fn health_and_readiness_name_the_shard_that_does_not_turn() {
     assert_eq!(get(&endpoint(state.clone()), "/healthz").0, "200");
     // A bound of zero makes any silence too long, so that the test need not wait.
     let strict = start(&AdminConfig { stall_s: 0, ..config() }, state).expect("a free port on loopback");
-    beats[1].beat();
+    beats[1].clone().for_shard()(bifro_transport::clock::Clock::start().now());
     for probe in ["/healthz", "/readyz"] {
         let (status, body) = get(&strict, probe);
         assert_eq!(status, "503", "{probe}");

@@ -17,12 +17,11 @@ use super::doubts::{LITERAL, doubt, is_literal_mark};
 use super::index::{Names, RuleIndex};
 use super::pattern::{Relation, compare};
 use crate::auth::LoadError;
-use crate::auth::grant::PATTERN_LIMITS;
 use crate::auth::terms::{Matching, Terms, is_group};
 use crate::auth::{notes, source};
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Effect, Rule};
-use bifro_mqtt::topic::check_filter;
+use bifro_mqtt::topic::{TopicLimits, check_filter};
 use bifro_transport::files;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
@@ -87,7 +86,12 @@ impl RuleFile {
         if self.rules.len() >= RULES_MAX {
             return Err(format!("more than {RULES_MAX} rules; use `%c`, `%u` or `%t`"));
         }
-        self.push(rule);
+        let place = u32::try_from(self.rules.len()).expect("bounded by RULES_MAX");
+        self.index.add(place, rule.names(), &rule.rule, |earlier| &self.rules[earlier as usize].rule);
+        self.attributes.extend(notes::attributes(&rule.rule).map(Box::from));
+        self.trusts_names |= rule.trusts_name();
+        self.has_groups |= rule.group.is_some();
+        self.rules.push(rule);
         Ok(())
     }
 
@@ -124,15 +128,6 @@ impl RuleFile {
 
     pub(super) fn len(&self) -> usize {
         self.rules.len()
-    }
-
-    fn push(&mut self, rule: FileRule) {
-        let place = u32::try_from(self.rules.len()).expect("bounded by RULES_MAX");
-        self.index.add(place, rule.names(), &rule.rule, |earlier| &self.rules[earlier as usize].rule);
-        self.attributes.extend(notes::attributes(&rule.rule).map(Box::from));
-        self.trusts_names |= rule.trusts_name();
-        self.has_groups |= rule.group.is_some();
-        self.rules.push(rule);
     }
 
     /// The line number of the rule at index `place`.
@@ -243,7 +238,8 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
         }
     };
     let Some(pattern) = words.next_back() else { return Err("no topic filter at the end of the line".to_owned()) };
-    check_filter(&pattern, &PATTERN_LIMITS).map_err(|error| format!("{pattern:?} is not a topic filter ({error})"))?;
+    check_filter(&pattern, &TopicLimits::HARD)
+        .map_err(|error| format!("{pattern:?} is not a topic filter ({error})"))?;
     let rule = Rule { effect, action, pattern: pattern.into() };
     let matching = words.as_slice().last().and_then(|word| Matching::named(word));
     let matching = matching.inspect(|_| _ = words.next_back()).unwrap_or_default();

@@ -18,7 +18,7 @@ const WALKED_MAX: usize = if cfg!(test) { 3 } else { 32 };
 /// then checked individually, with the same result.
 const OVERLAP_STEPS_MAX: usize = 1_024;
 
-/// The root of a tree. It is never a child, so it also means "no node".
+/// The root of a tree.
 const ROOT: u32 = 0;
 
 /// Rule indexes in ascending order.
@@ -116,8 +116,8 @@ struct Tree {
 struct Node {
     /// Children by a level's text.
     literals: BTreeMap<Box<str>, u32>,
-    /// The child by `+`, or [`ROOT`].
-    plus: u32,
+    /// The child by `+`.
+    plus: Option<u32>,
     /// Rules whose pattern ends here, and those that continue with `#`.
     exact: Vec<u32>,
     multi: Vec<u32>,
@@ -125,22 +125,18 @@ struct Node {
     first: [u32; 2],
 }
 
-/// The index of an effect in [`Node::first`].
-fn place_of(effect: Effect) -> usize {
-    usize::from(effect == Effect::Deny)
-}
-
 impl Node {
     const fn new() -> Self {
-        Self { literals: BTreeMap::new(), plus: ROOT, exact: Vec::new(), multi: Vec::new(), first: [u32::MAX; 2] }
+        Self { literals: BTreeMap::new(), plus: None, exact: Vec::new(), multi: Vec::new(), first: [u32::MAX; 2] }
     }
 
-    fn plus(&self) -> Option<u32> {
-        (self.plus != ROOT).then_some(self.plus)
+    /// The children whose patterns can match this level of a topic.
+    fn matching(&self, level: &str) -> impl Iterator<Item = u32> {
+        self.literals.get(level).copied().into_iter().chain(self.plus)
     }
 
     fn children(&self) -> impl Iterator<Item = u32> {
-        self.literals.values().copied().chain(self.plus())
+        self.literals.values().copied().chain(self.plus)
     }
 }
 
@@ -163,7 +159,7 @@ impl Tree {
         let (mut at, mut rest) = (ROOT, Some(&*rule.pattern));
         loop {
             let node = &mut self.nodes[at as usize];
-            let first = &mut node.first[place_of(rule.effect)];
+            let first = &mut node.first[rule.effect as usize];
             *first = place.min(*first);
             let Some(levels) = rest else { return node.exact.push(place) };
             let (level, after) = split_level(levels);
@@ -181,15 +177,9 @@ impl Tree {
         let new = u32::try_from(self.nodes.len()).expect("a file has fewer than 2^32 levels");
         let node = &mut self.nodes[at as usize];
         let child = if level == "+" || has_placeholder(level) {
-            if node.plus == ROOT {
-                node.plus = new;
-            }
-            node.plus
-        } else if let Some(&child) = node.literals.get(level) {
-            child
+            *node.plus.get_or_insert(new)
         } else {
-            node.literals.insert(level.into(), new);
-            new
+            *node.literals.entry(level.into()).or_insert(new)
         };
         if child == new {
             self.nodes.push(Node::new());
@@ -206,7 +196,7 @@ impl Tree {
             for &at in &here {
                 let node = &self.nodes[at as usize];
                 found.extend_from_slice_copy(&node.multi);
-                below.extend(node.literals.get(level).copied().into_iter().chain(node.plus()));
+                below.extend(node.matching(level));
             }
             std::mem::swap(&mut here, &mut below);
             below.clear();
@@ -229,7 +219,7 @@ impl Tree {
         let mut ahead = vec![(ROOT, Some(filter))];
         while let Some((at, rest)) = ahead.pop() {
             let node = &self.nodes[at as usize];
-            if node.first[place_of(effect)] >= end {
+            if node.first[effect as usize] >= end {
                 continue;
             }
             let is_rest_any = rest == Some("#");
@@ -245,9 +235,7 @@ impl Tree {
             if level == "+" {
                 ahead.extend(node.children().map(|child| (child, after)));
             } else {
-                ahead.extend(
-                    node.literals.get(level).copied().into_iter().chain(node.plus()).map(|child| (child, after)),
-                );
+                ahead.extend(node.matching(level).map(|child| (child, after)));
             }
             if *steps == 0 {
                 return true;

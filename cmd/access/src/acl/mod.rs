@@ -32,7 +32,6 @@ pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
 
 use self::file::{FileRule, RuleFile};
 use self::pattern::{Relation, are_met, exact_relation, relation};
-use crate::auth::grant::PATTERN_LIMITS;
 use crate::auth::terms::{Matching, Terms};
 use crate::auth::{LoadError, notes};
 use bifro_core::client::{ClientInfo, Transport};
@@ -41,7 +40,7 @@ use bifro_core::message::QoS;
 use bifro_core::plugin::{Action, Attributes, Authorizer, Effect, Manner, Rule, Verdict};
 use bifro_core::queue::WORKER_PREFIX;
 use bifro_core::tenant::DEFAULT_TENANT;
-use bifro_mqtt::topic::{ParsedFilter, checked_form};
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits, checked_form};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -116,7 +115,7 @@ impl AclAuthorizer {
             Decider::File(line) => format!("{path}:{line}"),
             Decider::None if lists.is_closed => "no rule of the user, its roles or the tenant allows it".to_owned(),
             Decider::None if self.file.is_some() => format!("{path}: no rule allows it"),
-            Decider::None if !has_own_rules(client) => return None,
+            Decider::None if !notes::restricts(&client.rules) => return None,
             Decider::None => {
                 "the client's own rules, from its token or authentication service, do not allow it".to_owned()
             }
@@ -209,7 +208,7 @@ impl AclAuthorizer {
             other => other.or_else(|| in_file(check)),
         });
         let is_closed = lists.is_closed || lists.platform.is_some() && check.is_of_queue();
-        let is_open = self.file.is_none() && !has_own_rules(client) && !is_closed;
+        let is_open = self.file.is_none() && !notes::restricts(&client.rules) && !is_closed;
         let (effect, decider) = found.unwrap_or((if is_open { Effect::Allow } else { Effect::Deny }, Decider::None));
         (check.verdict(effect), decider)
     }
@@ -242,10 +241,6 @@ impl Authorizer for AclAuthorizer {
         let notes = Vec::from_iter(names.into_iter().filter_map(note));
         client.rules = std::mem::take(&mut client.rules).into_iter().chain(notes).collect();
     }
-}
-
-fn has_own_rules(client: &ClientInfo) -> bool {
-    notes::restricts(&client.rules)
 }
 
 /// Whether this is a publisher of the API, which rules do not restrict. No login gives such an identity: a
@@ -301,7 +296,7 @@ impl<'a> Check<'a> {
 
     /// An operator's question has no QoS, on which only a client's own rules can depend.
     fn of_operator(client: &'a ClientInfo, action: Action, topic: &'a str) -> Self {
-        match ParsedFilter::parse(topic, &PATTERN_LIMITS) {
+        match ParsedFilter::parse(topic, &TopicLimits::HARD) {
             Ok(parsed) if action == Action::Subscribe => {
                 Self::new(client, action, parsed.filter, Some(Manner::subscription(QoS::AtMostOnce, parsed.group)))
             }

@@ -33,13 +33,12 @@ impl Anonymous {
         let sends_credentials = request.username.as_deref().is_some_and(|name| !name.is_empty())
             || request.password.as_deref().is_some_and(|password| !password.is_empty());
         if request.enhanced.is_some() || (sends_credentials && !self.ignore_credentials) {
-            call.explain("the client sends credentials, and ignore_credentials is off");
-            return Answer::NotMine;
+            return call.pass("the client sends credentials, and ignore_credentials is off");
         }
         if self.loopback_only && !is_local(request) {
             let why = request.elsewhere.as_deref().unwrap_or("its address is another machine's");
-            call.explain(format!("loopback_only admits clients of this machine alone: {why}"));
-            return Answer::Refused(Refusal::NotAuthorized);
+            let why = format!("loopback_only admits clients of this machine alone: {why}");
+            return call.refuse(Refusal::NotAuthorized, why);
         }
         let tenant = request.tenant.as_ref().or(self.tenant.as_ref()).cloned();
         let proof = if is_local(request) { Proof::None } else { Proof::Provider(REMOTE_ANONYMOUS) };

@@ -136,10 +136,7 @@ impl Certificate {
         };
         match grant {
             Ok(grant) => Answer::Granted(Box::new(grant)),
-            Err(problem) => {
-                call.explain(format!("the client certificate: {problem}"));
-                Answer::Refused(Refusal::BadCredentials)
-            }
+            Err(problem) => call.refuse(Refusal::BadCredentials, format!("the client certificate: {problem}")),
         }
     }
 

@@ -23,9 +23,8 @@ use bifro_core::plugin::{AuthOutcome, AuthRequest, Grant, Refusal};
 use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx};
 use bifro_core::time::{Calendar, Instant};
 use bifro_process::TenantRegistry;
+use futures_util::future::BoxFuture;
 use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -68,7 +67,7 @@ pub(super) enum Attempt {
     /// By a computation that is too slow for a shard. It runs in this slot of the hash pool.
     Compute(Slot, Box<dyn FnOnce() -> Answer + Send>),
     /// By a future on the webhook threads. The future must have its own timeout.
-    Wait(Pin<Box<dyn Future<Output = Answer> + Send>>),
+    Wait(BoxFuture<'static, Answer>),
 }
 
 impl fmt::Debug for Attempt {
@@ -126,9 +125,9 @@ impl Call {
         Self { request, now, calendar, taken, tenancy: None, has_waited, abandoned, explanation, trial: None }
     }
 
-    /// Sets the users and tenants of the node.
-    pub(super) fn within(self, tenancy: Option<Arc<Tenancy>>) -> Self {
-        Self { tenancy, ..self }
+    /// Sets the users and tenants of the node, and the calendar for checking dates in credentials.
+    pub(super) fn within(self, tenancy: Option<Arc<Tenancy>>, calendar: Calendar) -> Self {
+        Self { tenancy, calendar, ..self }
     }
 
     /// Marks a login that an operator tries.
@@ -173,11 +172,6 @@ impl Call {
         !self.has_waited.swap(true, Ordering::Relaxed)
     }
 
-    /// Sets the calendar for checking dates in credentials.
-    pub(super) fn dated_by(self, calendar: Calendar) -> Self {
-        Self { calendar, ..self }
-    }
-
     /// The current time, on any thread.
     pub(super) fn now(&self) -> Instant {
         self.now + self.taken.elapsed()
@@ -194,8 +188,16 @@ impl Call {
         *lock(&self.explanation) = why.into();
     }
 
-    fn take_explanation(&self) -> String {
-        std::mem::take(&mut *lock(&self.explanation))
+    /// Refuses the client, and [explains](Self::explain) it.
+    pub(super) fn refuse(&self, refusal: Refusal, why: impl Into<String>) -> Answer {
+        self.explain(why);
+        Answer::Refused(refusal)
+    }
+
+    /// Leaves the client to the next provider, and [explains](Self::explain) it.
+    pub(super) fn pass(&self, why: impl Into<String>) -> Answer {
+        self.explain(why);
+        Answer::NotMine
     }
 
     /// Marks the step as cancelled.
@@ -336,8 +338,7 @@ impl Run {
             if caught_up.await {
                 return Answer::Again;
             }
-            call.explain("this node is still fetching the changes of rights that it has missed");
-            Answer::Refused(Refusal::Unavailable)
+            call.refuse(Refusal::Unavailable, "this node is still fetching the changes of rights that it has missed")
         })))
     }
 
@@ -379,25 +380,7 @@ impl Run {
 
     /// Converts the last provider's answer to an outcome. `None` means that the next provider is tried.
     fn decide(&mut self, answer: Answer) -> Option<AuthOutcome> {
-        let refusal = match self.confine(answer) {
-            Answer::Granted(grant) if changes_identity(&self.call.request, &grant) => {
-                self.call.explain("the client has become another user");
-                Refusal::NotAuthorized
-            }
-            Answer::Granted(grant)
-                if !self.chain.client_id.admits(self.chain.separator, &self.call.request, &grant.user) =>
-            {
-                self.call.explain(format!("{:?} may not have this client id: see auth.client_id", grant.user));
-                Refusal::ClientId
-            }
-            Answer::Granted(grant) if self.is_disabled(&grant) => {
-                self.call.explain("the user is disabled");
-                Refusal::NotAuthorized
-            }
-            Answer::Granted(grant) if let Some(why) = self.call.objection_to_tenant(&grant) => {
-                self.call.explain(why);
-                Refusal::NotAuthorized
-            }
+        let refusal = match self.vet(answer) {
             Answer::Granted(mut grant) => {
                 self.note_step(ProviderVerdict::Accepted, "");
                 if let (Proof::None, Some(kind)) = (grant.credentials.proof, self.answering()) {
@@ -438,16 +421,25 @@ impl Run {
         if self.awaits_rules { Some(ProviderKind::Database) } else { self.chain.kinds.get(self.next - 1).copied() }
     }
 
-    /// Keeps a grant within the tenant that the listener has chosen.
-    fn confine(&self, mut answer: Answer) -> Answer {
-        if let (Answer::Granted(grant), Some(&kind)) = (&mut answer, self.chain.kinds.get(self.next - 1))
-            && !self.awaits_rules
-            && let Err(why) = self.chain.tenants.confine(kind, &self.call.request, grant)
+    /// Keeps a grant within the tenant that the listener has chosen, and refuses one that the node does not accept.
+    fn vet(&self, answer: Answer) -> Answer {
+        let (call, chain) = (&self.call, &self.chain);
+        let Answer::Granted(mut grant) = answer else { return answer };
+        if let Some(kind) = self.answering().filter(|_| !self.awaits_rules)
+            && let Err(why) = chain.tenants.confine(kind, &call.request, &mut grant)
         {
-            self.call.explain(why);
-            return Answer::Refused(Refusal::NotAuthorized);
+            call.refuse(Refusal::NotAuthorized, why)
+        } else if changes_identity(&call.request, &grant) {
+            call.refuse(Refusal::NotAuthorized, "the client has become another user")
+        } else if !chain.client_id.admits(chain.separator, &call.request, &grant.user) {
+            call.refuse(Refusal::ClientId, format!("{:?} may not have this client id: see auth.client_id", grant.user))
+        } else if self.is_disabled(&grant) {
+            call.refuse(Refusal::NotAuthorized, "the user is disabled")
+        } else if let Some(why) = call.objection_to_tenant(&grant) {
+            call.refuse(Refusal::NotAuthorized, why)
+        } else {
+            Answer::Granted(grant)
         }
-        answer
     }
 
     /// A user that the API has disabled stays out, whichever other provider knows it too.
@@ -459,7 +451,7 @@ impl Run {
 
     /// Records the last provider's explanation, or `otherwise` if it gave none.
     fn note_explanation(&mut self, verdict: ProviderVerdict, otherwise: &str) {
-        let explanation = self.call.take_explanation();
+        let explanation = std::mem::take(&mut *lock(&self.call.explanation));
         self.note_step(verdict, &explanation);
         let explanation = if explanation.is_empty() { otherwise } else { &explanation };
         if let Some(kind) = self.answering().filter(|_| !explanation.is_empty()) {

@@ -12,40 +12,32 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// The name of a provider in a listener's `auth` list.
+/// The name of a provider in a listener's `auth` list. Sessions store its number as a ground, so that never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProviderKind {
     /// Clients that send no credentials.
-    Anonymous,
+    Anonymous = 1,
     /// User name and password against a file of hashes.
-    PasswordFile,
+    PasswordFile = 2,
     /// User name and password against the users that the management API keeps.
-    Users,
+    Users = 3,
     /// MQTT 5 enhanced authentication with SCRAM-SHA-256.
-    Scram,
+    Scram = 4,
     /// JSON Web Tokens, in the password or by enhanced authentication.
-    Jwt,
+    Jwt = 5,
     /// User name and password against PostgreSQL or MySQL.
-    Database,
+    Database = 6,
     /// An HTTP service decides.
-    Http,
+    Http = 7,
     /// The TLS client certificate names the user.
-    Certificate,
+    Certificate = 8,
 }
 
+/// Its name in the configuration.
 impl fmt::Display for ProviderKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Anonymous => "anonymous",
-            Self::PasswordFile => "password_file",
-            Self::Users => "users",
-            Self::Scram => "scram",
-            Self::Jwt => "jwt",
-            Self::Database => "database",
-            Self::Http => "http",
-            Self::Certificate => "certificate",
-        })
+        self.serialize(f)
     }
 }
 

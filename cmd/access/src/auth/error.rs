@@ -4,30 +4,14 @@
 use super::config::ProviderKind;
 use bifro_transport::files::FileFault;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// A configuration of `[auth]` or `[acl]`, or a file it names, is not usable. Each message says where and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// A file cannot be read or is not text.
+    /// A file cannot be read, or its content is wrong. None of it is used.
     #[error(transparent)]
     File(#[from] FileFault),
-    /// One line of a file is wrong, so none of it is used.
-    #[error("{path}:{line}: {problem}")]
-    Line {
-        path: PathBuf,
-        /// The line, from 1.
-        line: usize,
-        /// What is wrong with it, and what would be right.
-        problem: String,
-    },
-    /// A file as a whole is wrong.
-    #[error("{path}: {problem}")]
-    Content {
-        path: PathBuf,
-        /// What is wrong with it, and what would be right.
-        problem: String,
-    },
     /// A configuration key has an invalid value.
     #[error("configuration key {key}: {problem}")]
     Setting {
@@ -61,10 +45,10 @@ impl LoadError {
 
     /// A problem in one line of a file.
     pub fn line(path: &Path, line: usize, problem: impl Into<String>) -> Self {
-        Self::Line { path: path.to_owned(), line, problem: problem.into() }
+        FileFault { path: path.display().to_string(), line: Some(line), problem: problem.into() }.into()
     }
 
     pub fn content(path: &Path, problem: impl Into<String>) -> Self {
-        Self::Content { path: path.to_owned(), problem: problem.into() }
+        FileFault { path: path.display().to_string(), line: None, problem: problem.into() }.into()
     }
 }

@@ -2,7 +2,6 @@
 
 use super::notes;
 use super::terms::{Matching, Terms};
-use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::{TopicLimits, check_filter};
 
@@ -10,13 +9,6 @@ use bifro_mqtt::topic::{TopicLimits, check_filter};
 pub(super) const PERMISSIONS_MAX: usize = 1_000;
 
 pub(super) const TOO_MANY: &str = "lists more permissions than a client may have";
-
-/// Longest pattern, in bytes: that of a topic filter [MQTT5-4.7.3-3].
-const PATTERN_BYTES_MAX: usize = 65_535;
-
-/// The limits of the matchers. A tenant's own limits apply to the topics that are checked.
-pub const PATTERN_LIMITS: TopicLimits =
-    TopicLimits { bytes_max: PATTERN_BYTES_MAX, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: PATTERN_BYTES_MAX };
 
 /// Adds a permission. EMQX's placeholders `${clientid}` and `${username}` mean what `%c` and `%u` do.
 ///
@@ -30,25 +22,19 @@ pub(super) fn push_rule(
     terms: Terms<'_>,
     pattern: &str,
 ) -> Result<(), &'static str> {
-    if terms.matching == Matching::Exact {
-        return push(rules, Rule { effect, action, pattern: pattern.into() }, terms);
-    }
-    let pattern = pattern.replace("${clientid}", "%c").replace("${username}", "%u");
-    if effect == Effect::Deny && !notes::placeholders(&pattern).all(notes::is_attribute) {
+    let is_exact = terms.matching == Matching::Exact;
+    let pattern = if is_exact { pattern } else { &pattern.replace("${clientid}", "%c").replace("${username}", "%u") };
+    if effect == Effect::Deny && !is_exact && !notes::placeholders(pattern).all(notes::is_attribute) {
         return Err("a deny rule has an unknown placeholder; use ${clientid}, ${username}, ${claim.…} or ${cert_…}");
     }
-    push(rules, Rule { effect, action, pattern: pattern.into() }, terms)
-}
-
-fn push(rules: &mut Vec<Rule>, rule: Rule, terms: Terms<'_>) -> Result<(), &'static str> {
     if rules.len() >= PERMISSIONS_MAX && notes::permissions(rules).count() >= PERMISSIONS_MAX {
         return Err(TOO_MANY);
     }
-    if check_filter(&rule.pattern, &PATTERN_LIMITS).is_err() {
+    if check_filter(pattern, &TopicLimits::HARD).is_err() {
         return Err("a permission's topic is not a valid topic filter");
     }
     rules.extend(notes::of_terms(terms));
-    rules.push(rule);
+    rules.push(Rule { effect, action, pattern: pattern.into() });
     Ok(())
 }
 

@@ -17,16 +17,7 @@ use bifro_core::plugin::Attributes;
 pub(super) const REMOTE_ANONYMOUS: Fingerprint = Fingerprint::from_bits(9);
 
 const fn of_provider(kind: ProviderKind) -> Fingerprint {
-    Fingerprint::from_bits(match kind {
-        ProviderKind::Anonymous => 1,
-        ProviderKind::PasswordFile => 2,
-        ProviderKind::Users => 3,
-        ProviderKind::Scram => 4,
-        ProviderKind::Jwt => 5,
-        ProviderKind::Database => 6,
-        ProviderKind::Http => 7,
-        ProviderKind::Certificate => 8,
-    })
+    Fingerprint::from_bits(kind as u64)
 }
 
 /// For a provider that has no proof of its own.
@@ -71,7 +62,7 @@ impl Providers {
         }
         self.grounds.extend(self.jwt.iter().flat_map(|issuers| issuers.grounds()));
         self.grounds.extend(self.certificate.iter().flat_map(|certificate| certificate.grounds()));
-        self.scram_lines = self.scram.iter().flat_map(|file| file.lines()).collect();
+        self.scram_lines = self.scram.iter().flat_map(|file| file.users.all()).map(|user| user.line).collect();
         self
     }
 

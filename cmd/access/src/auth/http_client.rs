@@ -71,11 +71,7 @@ fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
 }
 
 fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost
+    error.source().map_or(error, innermost)
 }
 
 /// The HTTP client for one service. Connections are pooled. If the service closes one just as a request is sent, the
@@ -119,10 +115,9 @@ impl Caller {
 
     fn with_tls(proxy: Option<&Proxy>, key: &str, tls: &ClientConfig, timeout: Duration) -> Result<Self, LoadError> {
         let client = |idle_max: usize| {
-            proxy
-                .cloned()
-                .into_iter()
-                .fold(Client::builder().no_proxy(), reqwest::ClientBuilder::proxy)
+            let direct = Client::builder().no_proxy();
+            let builder = if let Some(proxy) = proxy { direct.proxy(proxy.clone()) } else { direct };
+            builder
                 .tls_backend_preconfigured(tls.clone())
                 .redirect(reqwest::redirect::Policy::none())
                 .timeout(timeout)

@@ -24,7 +24,7 @@ pub mod intersection;
 mod jwt;
 pub mod name;
 pub mod notes;
-pub mod password;
+mod password;
 mod permissions;
 mod pool;
 mod providers;
@@ -32,6 +32,7 @@ pub mod scram;
 pub mod source;
 mod tenants;
 pub mod terms;
+pub mod user_file;
 pub mod users;
 pub mod weak;
 mod webhook;
@@ -41,14 +42,13 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use self::chain::{Reply, TenantScreen};
+pub use self::chain::{NO_PROVIDER, Reply, TenantScreen};
 pub use self::client_id::ClientIdRule;
 pub use self::config::{AuthConfig, ProviderKind};
 pub use self::database::Drift;
 pub use self::error::LoadError;
 pub use self::jwt::oidc;
 pub use self::users::generate_secret;
-pub use chain::NO_PROVIDER;
 
 use self::chain::{Call, Chain, Engines, Run, Tenancy};
 use self::database::Database;
@@ -104,14 +104,10 @@ pub struct AuthUsage {
     pub weak_hashes_postponed: u64,
     /// Calls of `auth.http` waiting or under way.
     pub http_pending: usize,
-    /// Calls of `auth.http` that failed, since the last reload.
-    pub http_failures: u64,
     /// Logins that wait for `auth.database`.
     pub database_pending: u64,
     /// Logins that `auth.database` could not answer, since the last reload.
     pub database_failures: u64,
-    /// Failed fetches of the key sets of tokens, each since its settings last changed.
-    pub jwks_failures: u64,
 }
 
 impl AuthPlane {
@@ -183,8 +179,7 @@ impl AuthPlane {
 
     /// The lines of the password file and the SCRAM file.
     pub fn file_lines(&self) -> Vec<Fingerprint> {
-        let Providers { password, scram, .. } = &*self.shared.providers();
-        password.iter().flat_map(|file| file.lines()).chain(scram.iter().flat_map(|file| file.lines())).collect()
+        self.shared.providers().file_users().map(|user| user.line).collect()
     }
 
     /// The [grounds](mod@grounds) that logins can have now. `None` on a node without listeners.
@@ -218,8 +213,8 @@ impl AuthPlane {
 
     /// Whether the password file or the SCRAM file has this user.
     pub fn has_in_file(&self, tenant: &str, user: &str) -> bool {
-        let Providers { password, scram, .. } = &*self.shared.providers();
-        let has = |login: &str| password.iter().any(|file| file.has(login)) || scram.iter().any(|file| file.has(login));
+        let providers = self.shared.providers();
+        let has = |login: &str| providers.files().into_iter().flatten().any(|file| file.get(login).is_some());
         has(&format!("{tenant}/{user}")) || tenant == DEFAULT_TENANT && !user.contains('/') && has(user)
     }
 
@@ -274,10 +269,8 @@ impl AuthPlane {
             hashes_refused: pool.refused(),
             weak_hashes_postponed: providers.users.weak.postponed(),
             http_pending: providers.http.as_ref().map_or(0, |http| http.pending()),
-            http_failures: providers.http.as_ref().map_or(0, |http| http.failures()),
             database_pending: providers.database.as_deref().map_or(0, Database::pending),
             database_failures: providers.database.as_deref().map_or(0, Database::failures),
-            jwks_failures: providers.jwt.as_ref().map_or(0, |jwt| jwt.failures()),
         }
     }
 }
@@ -293,7 +286,7 @@ impl Shared {
         // A listener without a chain admits nobody: an empty chain is exhausted at once.
         let chain = self.providers().chains.get(usize::from(request.listener)).cloned().unwrap_or_default();
         chain.tenants.choose(&mut request).map_err(|why| AuthOutcome::Refused(Refusal::NotAuthorized, why.into()))?;
-        Ok((chain, Call::new(request, now).dated_by(calendar).within(self.tenancy.get().cloned())))
+        Ok((chain, Call::new(request, now).within(self.tenancy.get().cloned(), calendar)))
     }
 
     fn replace(&self, providers: Providers) -> RevokedUsers {

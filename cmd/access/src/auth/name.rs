@@ -5,7 +5,6 @@
 
 use bifro_core::plugin::AuthRequest;
 use bifro_core::tenant::{self, DEFAULT_TENANT};
-use std::borrow::Cow;
 
 /// Longest user name, in bytes: what MQTT can carry.
 const USER_BYTES_MAX: usize = 65_535;
@@ -46,15 +45,6 @@ pub fn login<'a>(request: &'a AuthRequest, username: &'a str) -> (&'a str, &'a s
     match &request.tenant {
         Some(tenant) => (tenant, username),
         None => username.split_once('/').unwrap_or((DEFAULT_TENANT, username)),
-    }
-}
-
-/// The key of `username` in a credential file. The default tenant has two spellings, so `has` looks into the file.
-pub fn file_key<'a>(request: &AuthRequest, username: &'a str, has: impl Fn(&str) -> bool) -> Cow<'a, str> {
-    match request.tenant.as_deref() {
-        None => username.into(),
-        Some(DEFAULT_TENANT) if !username.contains('/') && has(username) => username.into(),
-        Some(tenant) => format!("{tenant}/{username}").into(),
     }
 }
 

@@ -103,7 +103,7 @@ fn an_unknown_user_costs_a_verification_like_some_known_one() {
         let run = if provider.decoys.of(&name).is_some_and(PasswordHash::is_cheap) { immediate } else { compute };
         assert!(matches!(run(Arc::clone(&provider).attempt(&call(&name, "wonderland"))), Answer::NotMine));
     }
-    let cost_of = |user: &str| provider.entries.get(user).expect("in the file").hash.cost();
+    let cost_of = |user: &str| provider.hashes[provider.users.get(user).expect("in the file").index].cost();
     let decoy = |number: u32| provider.decoys.of(&format!("nobody {number}")).expect("there are some").cost();
     for user in ["alice", "carol"] {
         assert!((0..1_000).any(|number| decoy(number) == cost_of(user)), "{user}");

@@ -14,18 +14,11 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Permission {
-    permission: PermissionEffect,
+    permission: Effect,
     action: PermissionAction,
     topic: String,
     qos: Option<Vec<u8>>,
     retain: Option<bool>,
-}
-
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum PermissionEffect {
-    Allow,
-    Deny,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -51,12 +44,8 @@ pub(super) fn rules(list: &[Permission]) -> Result<Vec<Rule>, String> {
 
 impl Permission {
     fn add_to(&self, rules: &mut Vec<Rule>) -> Result<(), &'static str> {
-        let effect = match self.permission {
-            PermissionEffect::Allow => Effect::Allow,
-            PermissionEffect::Deny => Effect::Deny,
-        };
         let qos = self.qos.as_ref().map(|levels| Vec::from_iter(levels.iter().map(u8::to_string)).join(","));
-        let terms = match effect {
+        let terms = match self.permission {
             Effect::Allow => Terms { qos: qos_term(qos.as_deref())?, retain: self.retain, ..Terms::default() },
             Effect::Deny => Terms::default(),
         };
@@ -65,7 +54,7 @@ impl Permission {
             PermissionAction::Subscribe => Some(Action::Subscribe),
             PermissionAction::All => None,
         };
-        add(rules, effect, action, terms, &self.topic)
+        add(rules, self.permission, action, terms, &self.topic)
     }
 }
 

@@ -10,6 +10,7 @@ use super::jwt::Issuers;
 use super::password::PasswordFile;
 use super::scram::ScramFile;
 use super::tenants::ListenerTenants;
+use super::user_file::{FileUser, UserFile};
 use super::users::Users;
 use super::webhook::Webhook;
 use bifro_core::config::ListenerConfig;
@@ -20,6 +21,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// One load of the configuration.
+#[derive(Clone)]
 pub(super) struct Providers {
     pub(super) chains: Vec<Arc<Chain>>,
     pub(super) password: Option<Arc<PasswordFile>>,
@@ -46,35 +48,25 @@ impl Providers {
         engines: &Engines,
         before: Option<&Self>,
     ) -> Result<Self, LoadError> {
-        let password =
-            optional(config.password_file.as_ref(), |config| PasswordFile::load(config, Arc::clone(&engines.pool)))?;
-        let users = match before {
-            Some(before) => before.users.clone(),
-            None => Arc::new(Users::new(Arc::clone(&engines.pool))?),
-        };
-        let scram = optional(config.scram.as_ref(), |config| ScramFile::load(&config.path))?;
+        let Engines { pool, runtime } = engines;
         let old_jwt = before.and_then(|before| before.jwt.as_deref());
-        let jwt = Issuers::load(&config.jwt_tables(), &engines.runtime, old_jwt)?.map(Arc::new);
-        let http = optional(config.http.as_ref(), Webhook::new)?;
         let old_database = before.and_then(|before| before.database.as_deref());
-        let database =
-            optional(config.database.as_ref(), |config| Database::new(config, engines.pool.clone(), old_database))?;
-        let certificate = optional(config.certificate.as_ref(), Certificate::load)?;
-        let (chains, tenants, anonymous) = (Vec::new(), HashSet::new(), config.anonymous.clone());
-        let (grounds, scram_lines) = Default::default();
         let loaded = Self {
-            chains,
-            password,
-            users,
-            scram,
-            jwt,
-            http,
-            database,
-            certificate,
-            anonymous,
-            tenants,
-            grounds,
-            scram_lines,
+            chains: Vec::new(),
+            password: optional(config.password_file.as_ref(), |config| PasswordFile::load(config, pool.clone()))?,
+            users: match before {
+                Some(before) => before.users.clone(),
+                None => Arc::new(Users::new(pool.clone())?),
+            },
+            scram: optional(config.scram.as_ref(), |config| ScramFile::load(&config.path))?,
+            jwt: Issuers::load(&config.jwt_tables(), runtime, old_jwt)?.map(Arc::new),
+            http: optional(config.http.as_ref(), Webhook::new)?,
+            database: optional(config.database.as_ref(), |config| Database::new(config, pool.clone(), old_database))?,
+            certificate: optional(config.certificate.as_ref(), Certificate::load)?,
+            anonymous: config.anonymous.clone(),
+            tenants: HashSet::new(),
+            grounds: HashSet::new(),
+            scram_lines: HashSet::new(),
         };
         let loaded = loaded.chained(config, methods, listeners)?.with_grounds();
         loaded.users.weak.set_enabled(config.replace_weak_hashes);
@@ -91,11 +83,14 @@ impl Providers {
         let mut narrowed = Self {
             chains: Vec::new(),
             password: renewed(self.password.as_ref(), config.password_file.as_ref(), |config, old| {
-                Ok(PasswordFile::load(config, pool.clone())?.among(old))
+                let mut file = PasswordFile::load(config, pool.clone())?;
+                file.users.keep_among(&old.users);
+                Ok(file)
             }),
-            users: self.users.clone(),
             scram: renewed(self.scram.as_ref(), config.scram.as_ref(), |it, old| {
-                Ok(ScramFile::load(&it.path)?.among(old))
+                let mut file = ScramFile::load(&it.path)?;
+                file.users.keep_among(&old.users);
+                Ok(file)
             }),
             jwt: self.jwt.as_ref().and_then(|old| old.narrowed(&config.jwt_tables(), runtime)).map(Arc::new),
             http: self.http.clone().filter(|_| config.http.is_some()),
@@ -103,10 +98,7 @@ impl Providers {
             certificate: renewed(self.certificate.as_ref(), config.certificate.as_ref(), |config, old| {
                 Ok(Certificate::load(config)?.among(old))
             }),
-            anonymous: self.anonymous.clone(),
-            tenants: self.tenants.clone(),
-            grounds: HashSet::new(),
-            scram_lines: HashSet::new(),
+            ..self.clone()
         };
         narrowed.anonymous.loopback_only |= config.anonymous.loopback_only;
         for (old, wanted) in self.chains.iter().zip(methods) {
@@ -153,20 +145,26 @@ impl Providers {
         }
         let of_listeners = listeners.iter().flat_map(|it| it.tenant.iter().chain(it.tenant_by_server_name.values()));
         let mut tenants = HashSet::from_iter(config.tenants().chain(of_listeners).map(|name| name.as_str().into()));
-        let of_passwords = self.password.iter().flat_map(|file| file.revoked_by(None));
-        let of_files = of_passwords.chain(self.scram.iter().flat_map(|file| file.revoked_by(None)));
-        tenants.extend(of_files.filter_map(|(tenant, _)| tenant.as_deref().map(Box::from)));
+        tenants.extend(self.file_users().filter_map(|user| user.tenant.as_deref().map(Box::from)));
         Ok(Self { tenants, ..self })
+    }
+
+    /// The password file and the SCRAM file.
+    pub(super) fn files(&self) -> [Option<&UserFile>; 2] {
+        [self.password.as_ref().map(|file| &file.users), self.scram.as_ref().map(|file| &file.users)]
+    }
+
+    pub(super) fn file_users(&self) -> impl Iterator<Item = &FileUser> {
+        self.files().into_iter().flatten().flat_map(UserFile::all)
     }
 
     /// Users whose credentials are missing or different in `newer`.
     pub(super) fn revoked_by(&self, newer: &Self) -> RevokedUsers {
         let mut revoked = RevokedUsers::new();
-        let passwords = self.password.iter().flat_map(|file| file.revoked_by(newer.password.as_deref()));
-        let scram = self.scram.iter().flat_map(|file| file.revoked_by(newer.scram.as_deref()));
-        for (tenant, user) in passwords.chain(scram) {
-            let tenant = tenant.unwrap_or_else(|| DEFAULT_TENANT.into());
-            revoked.entry(tenant).or_default().insert(user);
+        let files = self.files().into_iter().zip(newer.files());
+        for FileUser { tenant, user, .. } in files.filter_map(|(old, new)| Some(old?.revoked_by(new))).flatten() {
+            let tenant = tenant.clone().unwrap_or_else(|| DEFAULT_TENANT.into());
+            revoked.entry(tenant).or_default().insert(user.clone());
         }
         revoked
     }

@@ -34,6 +34,8 @@ const SECRET_HASH_BYTES: usize = 18;
 const CACHE_TTL: Duration = Duration::from_secs(300);
 const CACHE_ENTRIES_MAX: u32 = 100_000;
 
+const WRONG_PASSWORD: &str = "has another password for this user";
+
 /// Stands for the fingerprint of a replaced hash without a long salt. The real one would be as weak as that hash.
 const UNRECORDED: u64 = 0;
 
@@ -201,16 +203,10 @@ impl<'a> Login<'a> {
         user.hashes(Timestamp(self.call.date().as_micros() / 1_000))
     }
 
-    fn refuse(&self) -> Answer {
-        self.call.explain("has another password for this user");
-        Answer::Refused(Refusal::BadCredentials)
-    }
-
     /// The answer if the password matches `hash`, which ends at `until`.
     fn answer(&self, user: &StoredUser, hash: &str, until: Option<Timestamp>) -> Answer {
         if user.disabled.is_some() {
-            self.call.explain("the user is disabled");
-            return Answer::Refused(Refusal::NotAuthorized);
+            return self.call.refuse(Refusal::NotAuthorized, "the user is disabled");
         }
         let expires_at = until.map(|until| Instant::from_micros(until.0 * 1_000));
         Answer::Granted(Box::new(Grant {
@@ -243,7 +239,7 @@ impl Users {
             }
         }
         if candidates.is_empty() {
-            return Attempt::Now(login.refuse());
+            return Attempt::Now(login.call.refuse(Refusal::BadCredentials, WRONG_PASSWORD));
         }
         let (users, checked) = (self.clone(), call.clone());
         self.pool.check(call, Some(login.tenant), candidates.iter().all(|one| one.hash.is_cheap()), move || {
@@ -257,7 +253,9 @@ impl Users {
         if let Some(known) = candidates.iter().find(|one| self.verified.answer(&one.key, now).is_some()) {
             return login.answer(user, &known.text, known.until);
         }
-        let Some(right) = candidates.iter().find(|one| one.hash.is_of(login.password)) else { return login.refuse() };
+        let Some(right) = candidates.iter().find(|one| one.hash.is_of(login.password)) else {
+            return login.call.refuse(Refusal::BadCredentials, WRONG_PASSWORD);
+        };
         if !login.call.is_trial() {
             self.verified.remember(right.key, (), CACHE_TTL, now);
             if right.hash.is_weak() && right.until.is_none() && user.disabled.is_none() {
@@ -272,8 +270,7 @@ impl Provider for Users {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         let (Some(login), Some(source)) = (Login::of(call), call.users()) else { return Attempt::Now(Answer::NotMine) };
         let Some(user) = source.user(login.tenant, login.name) else {
-            call.explain("has no such user");
-            return Attempt::Now(Answer::NotMine);
+            return Attempt::Now(call.pass("has no such user"));
         };
         self.check(call, &login, user)
     }

@@ -32,7 +32,7 @@ use crate::turns::FairTurns;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::messages::UserProperty;
-use bifro_core::plugin::{Attributes, AuthRequest, ClientCertificate, Effect, Grant, Refusal, Rule};
+use bifro_core::plugin::{Attributes, AuthRequest, ClientCertificate, Effect, Grant, Refusal};
 use bifro_core::tenant::{TenantName, check_name, claimed_by};
 use bifro_core::time::Instant as Date;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
@@ -61,21 +61,12 @@ pub(super) struct Webhook {
 }
 
 /// What the service decided.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum Decision {
-    Allow(Allowance),
+    Allow(Box<Grant>),
     /// Holds the HTTP status if the denial came from the status and not from the body.
     Deny(Option<u16>),
     Ignore,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Allowance {
-    tenant: Option<TenantName>,
-    user: Box<str>,
-    rules: Vec<Rule>,
-    expires_at: Option<Date>,
-    claims: Option<Arc<Token>>,
 }
 
 #[derive(Serialize)]
@@ -145,11 +136,6 @@ impl Webhook {
         })
     }
 
-    /// Calls that failed.
-    pub(super) fn failures(&self) -> u64 {
-        self.failures.count()
-    }
-
     /// Calls under way or waiting.
     pub(super) fn pending(&self) -> usize {
         self.admitted.taken() as usize
@@ -169,9 +155,8 @@ impl Webhook {
             Err(CallError::Abandoned) => Answer::Refused(Refusal::Unavailable),
             Err(error) => {
                 let place = http_client::redacted(&self.url);
-                call.explain(format!("{place}: {error}"));
                 self.failures.note(call.now().as_unix_secs(), place, &error);
-                Answer::Refused(Refusal::Unavailable)
+                call.refuse(Refusal::Unavailable, format!("{place}: {error}"))
             }
         }
     }
@@ -225,8 +210,8 @@ impl Provider for Webhook {
             return Attempt::Now(decision.to_answer(call));
         }
         let Some(permit) = self.admitted.try_take_many(&claimed_tenant(&call.request), call.places()) else {
-            call.explain(format!("{} calls are waiting already: see auth.http.queue_max", self.capacity));
-            return Attempt::Now(Answer::Refused(Refusal::Unavailable));
+            let why = format!("{} calls are waiting already: see auth.http.queue_max", self.capacity);
+            return Attempt::Now(call.refuse(Refusal::Unavailable, why));
         };
         let call = Arc::clone(call);
         Attempt::Wait(Box::pin(async move {
@@ -262,7 +247,7 @@ impl<'a> Question<'a> {
 impl Decision {
     async fn read(response: Response, request: &AuthRequest) -> Result<Self, CallError> {
         match response.status() {
-            StatusCode::NO_CONTENT => return Ok(Self::Allow(Allowance::plain(request))),
+            StatusCode::NO_CONTENT => return Ok(Self::Allow(plain_grant(request))),
             status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
                 return Ok(Self::Deny(Some(status.as_u16())));
             }
@@ -282,61 +267,44 @@ impl Decision {
             Outcome::Ignore => return Ok(Self::Ignore),
             Outcome::Allow => {}
         }
-        let mut allowance = Allowance::plain(request);
+        let mut grant = plain_grant(request);
         if let Some(tenant) = reply.tenant {
             check_name(&tenant)?;
-            allowance.tenant = Some(TenantName::from(tenant));
+            grant.tenant = Some(TenantName::from(tenant));
         }
         if let Some(user) = reply.user {
             check_user(&user)?;
-            allowance.user = user.into();
+            grant.user = user.into();
         }
         if reply.is_superuser == Some(true) {
-            push_rule(&mut allowance.rules, Effect::Allow, None, Terms::default(), "#")?;
-            close_rules(&mut allowance.rules);
+            push_rule(&mut grant.rules, Effect::Allow, None, Terms::default(), "#")?;
+            close_rules(&mut grant.rules);
         } else if let Some(list) = reply.acl {
-            allowance.rules = permissions::rules(&list)?;
+            grant.rules = permissions::rules(&list)?;
         }
-        allowance.expires_at = reply.expires_at.map(|s| Date::from_micros(s.saturating_mul(1_000_000)));
-        allowance.claims = reply.claims.map(|claims| Arc::new(Token::of_service(claims)));
-        Ok(Self::Allow(allowance))
+        grant.expires_at = reply.expires_at.map(|s| Date::from_micros(s.saturating_mul(1_000_000)));
+        grant.attributes.extend(reply.claims.map(|claims| Arc::new(Token::of_service(claims)) as Arc<dyn Attributes>));
+        Ok(Self::Allow(grant))
     }
 
     fn to_answer(&self, call: &Call) -> Answer {
         match self {
-            Self::Allow(allowance) if allowance.expires_at.is_some_and(|at| at <= call.date()) => {
-                call.explain("the service allows the client until a time in the past");
-                Answer::Refused(Refusal::BadCredentials)
+            Self::Allow(grant) if grant.expires_at.is_some_and(|at| at <= call.date()) => {
+                call.refuse(Refusal::BadCredentials, "the service allows the client until a time in the past")
             }
-            Self::Allow(Allowance { tenant, user, rules, expires_at, claims }) => Answer::Granted(Box::new(Grant {
-                tenant: tenant.clone(),
-                user: user.clone(),
-                rules: rules.clone(),
-                expires_at: *expires_at,
-                attributes: claims.iter().map(|claims| claims.clone() as Arc<dyn Attributes>).collect(),
-                ..Grant::default()
-            })),
-            Self::Deny(status) => {
-                call.explain(match status {
-                    Some(status) => format!("the service denies the client by status {status}"),
-                    None => "the service denies the client".to_owned(),
-                });
-                Answer::Refused(Refusal::BadCredentials)
+            Self::Allow(grant) => Answer::Granted(grant.clone()),
+            Self::Deny(None) => call.refuse(Refusal::BadCredentials, "the service denies the client"),
+            Self::Deny(Some(status)) => {
+                call.refuse(Refusal::BadCredentials, format!("the service denies the client by status {status}"))
             }
-            Self::Ignore => {
-                call.explain("the service ignores the client");
-                Answer::NotMine
-            }
+            Self::Ignore => call.pass("the service ignores the client"),
         }
     }
 }
 
-impl Allowance {
-    /// Grants the client's own user name, with permissions from the ACL file.
-    fn plain(request: &AuthRequest) -> Self {
-        let user = request.username.clone().unwrap_or_default();
-        Self { tenant: None, user, rules: Vec::new(), expires_at: None, claims: None }
-    }
+/// Grants the client's own user name, with permissions from the ACL file.
+fn plain_grant(request: &AuthRequest) -> Box<Grant> {
+    Box::new(Grant { user: request.username.clone().unwrap_or_default(), ..Grant::default() })
 }
 
 fn headers(config: &HttpConfig) -> Result<HeaderMap, LoadError> {

@@ -9,7 +9,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap as Headers, StatusCode};
 use axum::response::Response;
 use axum::routing::post;
-use bifro_core::plugin::Action;
+use bifro_core::plugin::{Action, Rule};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
@@ -163,7 +163,6 @@ fn everything_but_a_proper_answer_refuses_and_never_falls_through() {
         assert_eq!(refused(plane.ask(plain_request())), Refusal::Unavailable, "answer {index}");
         assert_eq!(service.asked(), index + 1, "failures are not remembered");
     }
-    assert_eq!(plane.plane.usage().http_failures as usize, service.asked());
 }
 
 /// Services that were written for EMQX say so in these ways.
@@ -201,7 +200,6 @@ fn a_status_can_be_the_whole_answer() {
         } else {
             assert_eq!(refused(outcome), Refusal::BadCredentials, "{status}");
         }
-        assert_eq!(plane.plane.usage().http_failures, 0);
     }
 }
 
@@ -248,7 +246,6 @@ fn a_question_on_a_connection_that_the_service_closes_is_asked_again() {
     for user in ["one", "two", "three", "four", "five"] {
         granted(plane.ask(password_request(user, "x")));
     }
-    assert_eq!(plane.plane.usage().http_failures, 0);
     assert!(unanswered.load(Ordering::SeqCst) > 0, "connections are kept");
 }
 

@@ -71,6 +71,7 @@ fn source_of<'a>(entry: &PartitionEntry<'a>) -> Source<'a> {
 }
 
 /// The edge nodes of one partition.
+#[derive(Default)]
 pub(crate) struct Plant {
     pub(crate) births: Births,
     /// Births that have found no room since this was last reset.
@@ -89,18 +90,11 @@ pub(crate) struct Plant {
 
 impl Plant {
     pub(super) fn new(config: &ConnectorConfig) -> Self {
-        let (births, unborn, asked) = Default::default();
-        let asks_for_rebirths = config.rebirth.unwrap_or(true);
-        let reorder_timeout_us = u64::from(config.reorder_timeout_ms.unwrap_or(REORDER_TIMEOUT_MS_DEFAULT)) * 1_000;
         Self {
-            births,
-            refused_births: 0,
-            asks_for_rebirths,
+            asks_for_rebirths: config.rebirth.unwrap_or(true),
             marks_stale: crate::keeps_last_values(config),
-            reorder_timeout_us,
-            waiting: None,
-            unborn,
-            asked,
+            reorder_timeout_us: u64::from(config.reorder_timeout_ms.unwrap_or(REORDER_TIMEOUT_MS_DEFAULT)) * 1_000,
+            ..Self::default()
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::template::{ENCODED_IN_URLS, Field, Template};
 use crate::{ConfigError, HIDDEN, Record, hide_in_path};
-use percent_encoding::{percent_decode_str, percent_encode};
+use percent_encoding::percent_decode_str;
 use reqwest::Url;
 
 pub(super) struct Address {
@@ -56,12 +56,7 @@ impl Address {
 
     /// The URL for a record, without credentials.
     pub(super) fn render(&self, record: &Record<'_>) -> Result<Url, String> {
-        let mut rest = Vec::new();
-        self.rest.render(record, &mut rest, |value, out| {
-            out.extend(percent_encode(value.as_bytes(), ENCODED_IN_URLS).flat_map(str::bytes));
-            Ok(())
-        })?;
-        let rest = String::from_utf8_lossy(&rest);
+        let rest = self.rest.render_encoded(record, ENCODED_IN_URLS)?;
         if has_dot_segment(&rest) {
             return Err("a value would put `.` or `..` into the path of the URL".to_owned());
         }

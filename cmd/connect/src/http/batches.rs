@@ -4,7 +4,7 @@
 //! failure has taken long, the parts get only [`PATIENCE`], or the search would take many timeouts. At its end, the
 //! record is a [straggler](super::stragglers). Its key stays out of batches until the service answers for that key.
 
-use super::client::Failure;
+use super::client::Answer;
 use super::request::Request;
 use super::stragglers::{PATIENCE, Stragglers};
 use super::{Client, Service};
@@ -83,7 +83,7 @@ impl Batches {
         stragglers: &Stragglers,
         request: Request,
         record: &Record<'_>,
-    ) -> Result<Outcome, Fault> {
+    ) -> Answer {
         let key = self.service.key(record);
         let outcome = stragglers.outcome(record.id, Box::pin(async move { client.post(request).await })).await?;
         if outcome == Outcome::Pending {
@@ -95,26 +95,17 @@ impl Batches {
         Ok(outcome)
     }
 
-    async fn post_several(
-        &mut self,
-        client: &Client,
-        request: Request,
-        ids: &[RecordId],
-        is_repeated: bool,
-    ) -> Result<Outcome, Fault> {
+    async fn post_several(&mut self, client: &Client, request: Request, ids: &[RecordId], is_repeated: bool) -> Answer {
         let (began, post) = (Instant::now(), client.post(request));
         let answer = if self.searched.contains(&ids[0]) { timeout(PATIENCE, post).await } else { Ok(post.await) };
-        match answer.unwrap_or_else(|late| Err(Failure::Request(Fault::BadAmong(late.to_string())))) {
-            Ok(()) => Ok(Outcome::Written),
-            Err(Failure::Service(fault)) => Err(fault),
-            Err(Failure::Request(fault @ Fault::Passing(..))) if !is_repeated => Err(fault),
-            Err(Failure::Request(fault)) => {
-                if matches!(fault, Fault::Passing(..)) && began.elapsed() > PATIENCE {
-                    (self.context.stalled)(1);
-                    self.searched = ids.iter().copied().collect();
-                }
-                Ok(Outcome::Refused(fault))
+        match answer.unwrap_or_else(|late| Ok(Outcome::Refused(Fault::BadAmong(late.to_string()))))? {
+            Outcome::Refused(fault @ Fault::Passing(..)) if !is_repeated => Err(fault),
+            outcome @ Outcome::Refused(Fault::Passing(..)) if began.elapsed() > PATIENCE => {
+                (self.context.stalled)(1);
+                self.searched = ids.iter().copied().collect();
+                Ok(outcome)
             }
+            outcome => Ok(outcome),
         }
     }
 }

@@ -5,7 +5,7 @@
 use super::excerpt::Secrets;
 use super::request::Request;
 use super::{Address, Service};
-use crate::{Fault, Signer, credentials};
+use crate::{Fault, Outcome, Signer, credentials};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use reqwest::StatusCode;
@@ -22,13 +22,8 @@ const LIFETIME: Duration = Duration::from_secs(300);
 /// A client is kept this long although requests fail, so that one failing key does not cost a connection each time.
 const LIFETIME_MIN: Duration = Duration::from_secs(1);
 
-/// Why a request has failed.
-pub(super) enum Failure {
-    /// Any other request would have failed too.
-    Service(Fault),
-    /// Its URL or its content may be the cause.
-    Request(Fault),
-}
+/// A refusal may be caused by the request's URL or content. With an error, any other request would have failed too.
+pub(super) type Answer = Result<Outcome, Fault>;
 
 /// Connections to a service, with the credentials as they were when it was made.
 pub(super) struct Client {
@@ -80,7 +75,7 @@ impl Client {
         self.pool.head(&address.origin).send().await.map(drop).map_err(failure)
     }
 
-    pub(super) async fn post(&self, Request { id, url, headers, body }: Request) -> Result<(), Failure> {
+    pub(super) async fn post(&self, Request { id, url, headers, body }: Request) -> Answer {
         let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().to_string();
         let mut post = self.pool.post(url).headers(headers).header("idempotency-key", &id);
         post = post.header("webhook-id", &id).header("webhook-timestamp", &time);
@@ -90,10 +85,11 @@ impl Client {
         if let Some((user, password)) = &self.basic {
             post = post.basic_auth(user, password.as_ref());
         }
-        let mut answer = post.body(body).send().await.map_err(|error| match (error.is_connect(), failure(error)) {
-            (true, fault) | (_, fault @ Fault::Standing(_)) => Failure::Service(fault),
-            (false, fault) => Failure::Request(fault),
-        })?;
+        let mut answer = match post.body(body).send().await.map_err(|error| (error.is_connect(), failure(error))) {
+            Ok(answer) => answer,
+            Err((true, fault) | (_, fault @ Fault::Standing(_))) => return Err(fault),
+            Err((false, fault)) => return Ok(Outcome::Refused(fault)),
+        };
         let mut text = Vec::new();
         while text.len() < ANSWER_BYTES_MAX
             && let Ok(Some(chunk)) = answer.chunk().await
@@ -103,9 +99,9 @@ impl Client {
         let pause = answer.headers().get(RETRY_AFTER).and_then(|value| pause(value.to_str().ok()?, SystemTime::now()));
         let is_repetition = answer.status() == StatusCode::CONFLICT && self.has_id_in_url && pause.is_none();
         if answer.status().is_success() || is_repetition {
-            return Ok(());
+            return Ok(Outcome::Written);
         }
-        Err(verdict(answer.status(), &self.secrets.excerpt(&text), pause, self.has_constant_head))
+        verdict(answer.status(), &self.secrets.excerpt(&text), pause, self.has_constant_head)
     }
 }
 
@@ -126,23 +122,23 @@ fn pause(value: &str, now: SystemTime) -> Option<Duration> {
     value.parse().ok().map(Duration::from_secs).or_else(until_date)
 }
 
-fn verdict(status: StatusCode, excerpt: &str, pause: Option<Duration>, has_constant_head: bool) -> Failure {
+fn verdict(status: StatusCode, excerpt: &str, pause: Option<Duration>, has_constant_head: bool) -> Answer {
     let quoted = if excerpt.is_empty() { String::new() } else { format!(" ({excerpt})") };
     let answered = format!("the service has answered {status}{quoted}");
     let standing = |remedy| Fault::Standing(format!("{answered}: {remedy}"));
     match status.as_u16() {
-        408 | 429 | 503 => Failure::Service(Fault::Passing(answered, pause)),
-        500..600 if pause.is_some() => Failure::Service(Fault::Passing(answered, pause)),
-        500..600 => Failure::Request(Fault::passing(answered)),
+        408 | 429 | 503 => Err(Fault::Passing(answered, pause)),
+        500..600 if pause.is_some() => Err(Fault::Passing(answered, pause)),
+        500..600 => Ok(Outcome::Refused(Fault::passing(answered))),
         // The service still works on the first request with this id.
-        409 if pause.is_some() => Failure::Request(Fault::Passing(answered, pause)),
-        400 | 409 | 413 | 415 | 422 => Failure::Request(Fault::Bad(answered)),
+        409 if pause.is_some() => Ok(Outcome::Refused(Fault::Passing(answered, pause))),
+        400 | 409 | 413 | 415 | 422 => Ok(Outcome::Refused(Fault::Bad(answered))),
         // The URL or a header is too long.
-        414 | 431 if !has_constant_head => Failure::Request(Fault::Bad(answered)),
-        401 if has_constant_head => Failure::Service(standing("check user, password, secret and headers")),
-        401 | 403 => Failure::Request(standing("check user, password, secret and headers")),
-        300..400 => Failure::Request(standing("redirects are not followed, so put the final address into url")),
-        _ => Failure::Request(standing("check url, and that the service takes POST there")),
+        414 | 431 if !has_constant_head => Ok(Outcome::Refused(Fault::Bad(answered))),
+        401 if has_constant_head => Err(standing("check user, password, secret and headers")),
+        401 | 403 => Ok(Outcome::Refused(standing("check user, password, secret and headers"))),
+        300..400 => Ok(Outcome::Refused(standing("redirects are not followed, so put the final address into url"))),
+        _ => Ok(Outcome::Refused(standing("check url, and that the service takes POST there"))),
     }
 }
 
@@ -185,11 +181,12 @@ mod tests {
             None,
             has_constant_head,
         ) {
-            Failure::Service(Fault::Passing(..)) => "all wait",
-            Failure::Service(_) => "all are held",
-            Failure::Request(Fault::Passing(..)) => "passing",
-            Failure::Request(Fault::Standing(_)) => "standing",
-            Failure::Request(_) => "bad",
+            Err(Fault::Passing(..)) => "all wait",
+            Err(_) => "all are held",
+            Ok(Outcome::Refused(Fault::Passing(..))) => "passing",
+            Ok(Outcome::Refused(Fault::Standing(_))) => "standing",
+            Ok(Outcome::Refused(_)) => "bad",
+            Ok(_) => "no fault",
         };
         for (expected, statuses) in [
             ("all wait", &[408, 429, 503][..]),

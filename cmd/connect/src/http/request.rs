@@ -5,7 +5,7 @@ use crate::{Fault, HIDDEN, Outcome, Record, hide_in_path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::messages::MessageProperties;
-use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS};
 use reqwest::Url;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Serialize;
@@ -150,11 +150,7 @@ impl Service {
         };
         let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
         for (name, template) in &self.headers {
-            let mut text = Vec::new();
-            template.render(record, &mut text, |value, out| {
-                out.extend(percent_encode(value.as_bytes(), ENCODED_IN_HEADERS).flat_map(str::bytes));
-                Ok(())
-            })?;
+            let text = template.render_encoded(record, ENCODED_IN_HEADERS)?;
             headers.insert(name, HeaderValue::try_from(text).expect("the text was checked, and values are encoded"));
         }
         Ok(headers)

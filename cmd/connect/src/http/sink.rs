@@ -2,7 +2,6 @@
 //! each sends one request at a time, and all records of a key are in the same strand.
 
 use super::batches::Batches;
-use super::client::Failure;
 use super::stragglers::Stragglers;
 use super::{Client, Service};
 use crate::{Attempt, Context, Fault, Outcome, Record, Sink};
@@ -73,7 +72,12 @@ impl Poster {
         let began = Instant::now();
         for (record, outcome) in strand {
             let (request, client) = (self.service.request(record), client.clone());
-            let post = async move { client.post(request.map_err(|why| Failure::Request(Fault::Bad(why)))?).await };
+            let post = async move {
+                match request {
+                    Ok(request) => client.post(request).await,
+                    Err(why) => Ok(Outcome::Refused(Fault::Bad(why))),
+                }
+            };
             *outcome = match self.stragglers.outcome(record.id, Box::pin(post)).await {
                 Ok(outcome) => outcome,
                 Err(fault) => {

@@ -1,7 +1,7 @@
 //! Requests whose answers take long. They go on beside later writes, so that a silent URL holds up only its own key.
 
-use super::client::Failure;
-use crate::{Fault, Outcome, RecordId};
+use super::client::Answer;
+use crate::{Outcome, RecordId};
 use futures_util::future::BoxFuture;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -15,8 +15,6 @@ const STRAGGLERS_MAX: usize = 4;
 
 /// An answer that was not asked for in this time belongs to a message that has left the queue.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-
-type Answer = Result<(), Failure>;
 
 struct Straggler {
     id: RecordId,
@@ -43,31 +41,22 @@ impl Stragglers {
     }
 
     /// Runs `post`, unless the record's request is open already. Fails if the whole service does.
-    pub(super) async fn outcome(&self, id: RecordId, post: BoxFuture<'static, Answer>) -> Result<Outcome, Fault> {
-        match self.answer(id, post).await {
-            None => Ok(Outcome::Pending),
-            Some(Ok(())) => Ok(Outcome::Written),
-            Some(Err(Failure::Request(fault))) => Ok(Outcome::Refused(fault)),
-            Some(Err(Failure::Service(fault))) => Err(fault),
-        }
-    }
-
-    async fn answer(&self, id: RecordId, mut post: BoxFuture<'static, Answer>) -> Option<Answer> {
+    pub(super) async fn outcome(&self, id: RecordId, mut post: BoxFuture<'static, Answer>) -> Answer {
         {
             let mut all = self.all();
             if let Some(at) = all.iter().position(|it| it.id == id) {
                 all[at].asked_at = Instant::now();
-                let answer = all[at].task.try_join_next()?;
+                let Some(answer) = all[at].task.try_join_next() else { return Ok(Outcome::Pending) };
                 all.swap_remove(at);
-                return answer.ok();
+                return answer.unwrap_or(Ok(Outcome::Pending));
             }
         }
         match tokio::time::timeout(PATIENCE, &mut post).await {
-            Ok(answer) => Some(answer),
-            Err(_) if self.count() == STRAGGLERS_MAX => Some(post.await),
+            Ok(answer) => answer,
+            Err(_) if self.count() == STRAGGLERS_MAX => post.await,
             Err(_) => {
                 self.all().push(Straggler { id, task: JoinSet::from_iter([post]), asked_at: Instant::now() });
-                None
+                Ok(Outcome::Pending)
             }
         }
     }

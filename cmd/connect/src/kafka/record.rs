@@ -1,5 +1,6 @@
 //! Makes Kafka's records from ours, and turns those that come in into entries.
 
+use crate::record::{ID_PROPERTY, VIA};
 use crate::target::tenant;
 use crate::template::{Body, Template, Value};
 use crate::{ConfigError, Decoded, Record};
@@ -11,15 +12,11 @@ use bytes::{Bytes, BytesMut};
 use krafka::{Compression, ConsumerRecord};
 use std::fmt::Write;
 
-const ID: &str = "bifro-id";
 const MQTT_TOPIC: &str = "mqtt-topic";
 const MQTT_CLIENT_ID: &str = "mqtt-client-id";
 const MQTT_CONTENT_TYPE: &str = "mqtt-content-type";
 const MQTT_RESPONSE_TOPIC: &str = "mqtt-response-topic";
 const MQTT_CORRELATION_DATA: &str = "mqtt-correlation-data";
-
-/// A user property and a header for each source that a message has passed. It reveals loops of several connectors.
-const VIA: &str = "bifro-via";
 
 /// Kafka's limit for the name of a topic.
 const TOPIC_BYTES_MAX: usize = 249;
@@ -65,7 +62,7 @@ impl Outgoing {
         only_topic.as_deref().map_or(Ok(()), check_topic).map_err(|problem| ConfigError::new("topic", problem))?;
         let headers = config.headers.iter().map(|(name, value)| {
             let key = format!("headers.{name}");
-            if [ID, MQTT_TOPIC, MQTT_CLIENT_ID, VIA].contains(&name.as_str()) {
+            if [ID_PROPERTY, MQTT_TOPIC, MQTT_CLIENT_ID, VIA].contains(&name.as_str()) {
                 return Err(ConfigError::new(&key, "the connector sets this header itself: choose another name"));
             }
             Ok((name.clone(), Template::parse(&key, value, tenant)?))
@@ -101,7 +98,7 @@ impl Outgoing {
         record.timestamp = Some((entry.received_at_us / 1_000).cast_signed());
         write!(buffer, "{}", entry.id).expect("the buffer grows");
         record = record
-            .header(ID, buffer.split().freeze())
+            .header(ID_PROPERTY, buffer.split().freeze())
             .header(MQTT_TOPIC, share(buffer, entry.topic.as_bytes()))
             .header(MQTT_CLIENT_ID, share(buffer, entry.client_id.as_bytes()));
         for (name, value) in self.properties(entry.trusted_properties()) {
@@ -122,7 +119,9 @@ impl Outgoing {
     /// The properties that become headers. A publisher cannot imitate a header that consumers trust.
     fn properties<'a>(&self, all: Properties<'a>) -> impl Iterator<Item = (&'a str, &'a [u8])> {
         let is_reserved = |name: &str| {
-            name == ID || name.starts_with("mqtt-") || self.headers.iter().any(|(configured, _)| configured == name)
+            name == ID_PROPERTY
+                || name.starts_with("mqtt-")
+                || self.headers.iter().any(|(configured, _)| configured == name)
         };
         let standard = [
             (MQTT_CONTENT_TYPE, all.content_type().map(str::as_bytes)),

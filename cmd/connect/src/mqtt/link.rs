@@ -31,11 +31,6 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const STABLE: Duration = Duration::from_secs(10);
 
 /// A call of [`Sink::write`].
-struct Write {
-    offers: Vec<Offer>,
-    caller: Caller,
-}
-
 struct Caller {
     since: Instant,
     reply: oneshot::Sender<Result<Vec<Result<(), Fault>>, Fault>>,
@@ -44,7 +39,7 @@ struct Caller {
 pub(super) struct BridgeSink {
     bridge: Arc<Bridge>,
     client_id: String,
-    writes: mpsc::Sender<Write>,
+    writes: mpsc::Sender<(Vec<Offer>, Caller)>,
     /// Dropping it ends the link.
     _task: JoinSet<()>,
 }
@@ -84,7 +79,7 @@ impl Sink for BridgeSink {
         Box::pin(async move {
             let offers = records.iter().map(|record| (record.id, self.outgoing(record))).collect();
             let (reply, answer) = oneshot::channel();
-            _ = self.writes.send(Write { offers, caller: Caller { since: Instant::now(), reply } }).await;
+            _ = self.writes.send((offers, Caller { since: Instant::now(), reply })).await;
             let results = answer.await.map_err(|_| Fault::passing("the bridge has stopped"))??;
             outcomes.iter_mut().zip(results).for_each(|(outcome, result)| *outcome = result.into());
             Ok(())
@@ -155,7 +150,7 @@ struct Link {
     bridge: Arc<Bridge>,
     context: Context,
     timeout: Duration,
-    writes: mpsc::Receiver<Write>,
+    writes: mpsc::Receiver<(Vec<Offer>, Caller)>,
     caller: Option<Caller>,
     window: Window,
     pace: SendRate,
@@ -235,9 +230,9 @@ impl Link {
         fault
     }
 
-    fn accept(&mut self, write: Write) {
-        self.window.offer(write.offers);
-        self.caller = Some(write.caller);
+    fn accept(&mut self, (offers, caller): (Vec<Offer>, Caller)) {
+        self.window.offer(offers);
+        self.caller = Some(caller);
     }
 
     /// Ends the current write if it has an outcome. Progress comes before a fault.

@@ -130,10 +130,7 @@ impl Input {
 
 impl Condition {
     pub(super) fn parse(source: &str, has_items: bool) -> Result<Self, String> {
-        let (prepared, habit) = (&Prepared::of(source), habits::remedy(source));
-        if let Some(remedy) = &prepared.hyphen {
-            return Err(remedy.clone());
-        }
+        let (prepared, habit) = (&Prepared::of(source)?, habits::remedy(source));
         let remedy = habit.unwrap_or(SYNTAX);
         let parsed = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(&prepared.source);
         let parsed = parsed.map_err(|all| match all.errors.first() {

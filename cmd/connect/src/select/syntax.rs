@@ -18,8 +18,6 @@ pub(super) struct Prepared {
     /// The path number N has become `_N.v`, filled up with `_` so that errors name the right column.
     pub(super) source: String,
     paths: Vec<Found>,
-    /// What to write instead, if a subtraction was probably meant as a key.
-    pub(super) hyphen: Option<String>,
 }
 
 fn is_in_key(character: char) -> bool {
@@ -67,7 +65,8 @@ fn take_steps(text: &mut &str) -> Path {
 }
 
 impl Prepared {
-    pub(super) fn of(mut rest: &str) -> Self {
+    /// Fails with what to write instead, if a subtraction was probably meant as a key.
+    pub(super) fn of(mut rest: &str) -> Result<Self, String> {
         let mut prepared = Self::default();
         while let Some(first) = rest.chars().next() {
             let (name, before) = (word(rest), &prepared.source);
@@ -75,7 +74,7 @@ impl Prepared {
             let mut behind = &rest[name.len()..];
             let path = if root.is_some() { take_steps(&mut behind) } else { Path::new() };
             if let Some(root) = root.filter(|_| !path.is_empty()) {
-                prepared.add(Found { text: rest[..rest.len() - behind.len()].to_owned(), root, path }, behind);
+                prepared.add(Found { text: rest[..rest.len() - behind.len()].to_owned(), root, path }, behind)?;
                 rest = behind;
             } else {
                 let bytes =
@@ -84,19 +83,20 @@ impl Prepared {
                 rest = &rest[bytes..];
             }
         }
-        prepared
+        Ok(prepared)
     }
 
-    fn add(&mut self, found: Found, behind: &str) {
+    fn add(&mut self, found: Found, behind: &str) -> Result<(), String> {
         let more = behind.strip_prefix('-').map(word).filter(|more| !more.is_empty() && !ROOTS.contains(more));
         if let Some(((front, key), more)) = found.text.rsplit_once('.').filter(|(_, key)| *key == word(key)).zip(more) {
-            self.hyphen.get_or_insert(format!(
+            return Err(format!(
                 "write a key with a hyphen in brackets, as in {front}[\"{key}-{more}\"], and a minus between blanks"
             ));
         }
         let width = found.text.chars().count() - ".v".len();
         self.source.push_str(&format!("{:_<width$}.v", format!("_{}", self.paths.len())));
         self.paths.push(found);
+        Ok(())
     }
 
     /// Puts the paths back into a message of the parser.

@@ -1,6 +1,6 @@
 //! Queries on MySQL and MariaDB.
 
-use super::{Comparison, QueryError, Table, unfit};
+use super::{Comparison, Queried, QueryError, Table, unfit};
 use crate::{ConfigError, credentials};
 use bifro_api_types::connectors::ConnectorConfig;
 use mysql_async::consts::ColumnType;
@@ -88,12 +88,7 @@ impl Server {
 }
 
 impl Connection {
-    pub(super) async fn query(
-        &mut self,
-        sql: &str,
-        values: &[Option<&str>],
-        rows_max: usize,
-    ) -> Result<Table, QueryError> {
+    pub(super) async fn query(&mut self, sql: &str, values: &[Option<&str>], rows_max: usize) -> Queried {
         // The library keeps prepared statements.
         let statement = self.0.prep(sql).await?;
         QueryError::check_parameters(statement.num_params().into(), values.len())?;

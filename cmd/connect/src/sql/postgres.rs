@@ -3,7 +3,7 @@
 //! A pooler may give each transaction to another server process, which other applications use too. So the timeout and
 //! the statement of a query end with its transaction.
 
-use super::{Comparison, QueryError, Table, unfit};
+use super::{Comparison, Queried, QueryError, Table, unfit};
 use crate::postgres::{faults, server};
 use bytes::BytesMut;
 use futures_util::future::join3;
@@ -34,12 +34,7 @@ pub(super) async fn connect(server: &server::Server, timeout: Duration) -> Resul
 }
 
 impl Connection {
-    pub(super) async fn query(
-        &mut self,
-        sql: &str,
-        values: &[Option<&str>],
-        rows_max: usize,
-    ) -> Result<Table, QueryError> {
+    pub(super) async fn query(&mut self, sql: &str, values: &[Option<&str>], rows_max: usize) -> Queried {
         if !self.shapes.contains_key(sql) {
             let shape = self.describe(sql).await?;
             self.shapes.insert(sql.to_owned(), shape);

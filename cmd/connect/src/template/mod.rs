@@ -14,6 +14,7 @@ use crate::path::{NO_CALCULATIONS, take_path};
 use crate::{ConfigError, Record};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use conversion::Conversion;
+use percent_encoding::{AsciiSet, percent_encode};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
@@ -147,19 +148,27 @@ impl Template {
         self.0.iter().map(|piece| if let Piece::Text(text) = piece { text } else { value }).collect()
     }
 
-    /// Appends the text as it is, and each value as `encode` writes it.
-    pub(crate) fn render(
+    /// The text as it is, with each value as `append` writes it.
+    fn join(
         &self,
         record: &Record<'_>,
-        out: &mut Vec<u8>,
-        encode: impl Fn(&Value<'_>, &mut Vec<u8>) -> Result<(), String>,
-    ) -> Result<(), String> {
-        self.0.iter().try_for_each(|piece| match piece {
-            Piece::Text(text) => {
-                out.extend_from_slice(text.as_bytes());
-                Ok(())
+        append: impl Fn(&Placeholder, Value<'_>, &mut String) -> Result<(), String>,
+    ) -> Result<String, String> {
+        let mut out = String::new();
+        for piece in &self.0 {
+            match piece {
+                Piece::Text(text) => out.push_str(text),
+                Piece::Placeholder(placeholder) => append(placeholder, placeholder.value(record)?, &mut out)?,
             }
-            Piece::Placeholder(placeholder) => encode(&placeholder.value(record)?, out),
+        }
+        Ok(out)
+    }
+
+    /// A URL or a header. In each value, the `encoded` characters and all that is not ASCII become `%XX`.
+    pub(crate) fn render_encoded(&self, record: &Record<'_>, encoded: &'static AsciiSet) -> Result<String, String> {
+        self.join(record, |_, value, out| {
+            out.extend(percent_encode(value.as_bytes(), encoded));
+            Ok(())
         })
     }
 
@@ -198,28 +207,17 @@ impl Template {
     /// An MQTT topic. Only `${topic}` and raw values may have levels. Otherwise a publisher could choose where its
     /// message goes.
     pub(crate) fn render_topic(&self, record: &Record<'_>) -> Result<String, String> {
-        let mut topic = String::new();
-        for piece in &self.0 {
-            match piece {
-                Piece::Text(text) => topic.push_str(text),
-                Piece::Placeholder(placeholder) => {
-                    let value = placeholder.value(record)?;
-                    let text = value.as_text()?;
-                    let Placeholder { name, field, is_optional, is_raw, .. } = placeholder;
-                    if value == Value::Null && !is_optional
-                        || matches!(value, Value::Json(_)) && text.starts_with(['{', '['])
-                    {
-                        return Err(placeholder.blame("a level of the topic cannot be null, an object or an array"));
-                    } else if text.contains('/') && *field != Field::Topic && !is_raw {
-                        return Err(format!(
-                            "a value for one level of the topic contains /; ${{raw.{name}}} would allow that"
-                        ));
-                    }
-                    topic.push_str(text);
-                }
+        self.join(record, |placeholder, value, topic| {
+            let text = value.as_text()?;
+            let Placeholder { name, field, is_optional, is_raw, .. } = placeholder;
+            if value == Value::Null && !is_optional || matches!(value, Value::Json(_)) && text.starts_with(['{', '[']) {
+                return Err(placeholder.blame("a level of the topic cannot be null, an object or an array"));
+            } else if text.contains('/') && *field != Field::Topic && !is_raw {
+                return Err(format!("a value for one level of the topic contains /; ${{raw.{name}}} would allow that"));
             }
-        }
-        Ok(topic)
+            topic.push_str(text);
+            Ok(())
+        })
     }
 
     /// The whole template as one value. A single placeholder keeps its type, and anything else is text.
@@ -227,11 +225,7 @@ impl Template {
         match &self.0[..] {
             [Piece::Placeholder(only)] => only.value(record),
             [Piece::Text(only)] => Ok(Value::Text(only.into())),
-            _ => {
-                let mut text = Vec::new();
-                self.render(record, &mut text, |value, out| value.as_text().map(|text| out.extend(text.bytes())))?;
-                Ok(Value::Text(String::from_utf8(text).expect("all pieces are text").into()))
-            }
+            _ => Ok(Value::Text(self.join(record, |_, value, out| value.as_text().map(|it| out.push_str(it)))?.into())),
         }
     }
 

@@ -10,8 +10,8 @@ use bifro_core::credentials::Credentials;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::ports::SubOptions;
 use bifro_events::message::qos;
-use bifro_events::selection::{ANY_TOPIC, address_of};
-use bifro_mqtt::topic::ParsedFilter;
+use bifro_events::selection::address_of;
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use std::num::NonZeroU32;
 
 /// The highest Subscription Identifier of MQTT.
@@ -91,7 +91,7 @@ pub(crate) fn subscribed_of((filter, options): Subscription) -> Subscribed {
 
 pub(crate) fn subscription_of(subscribed: &Subscribed) -> Answer<Subscription> {
     let Subscribed { ref filter, qos: level, no_local, retain_as_published, subscription_id, check } = *subscribed;
-    ParsedFilter::parse(filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()))?;
+    ParsedFilter::parse(filter, &TopicLimits::HARD).map_err(|error| Problem::invalid("filter", error.to_string()))?;
     check_ids(subscription_id.as_slice())?;
     let options =
         SubOptions { qos: qos(level)?, no_local, retain_as_published, subscription_id, check_deliveries: check };

@@ -10,14 +10,14 @@ use bifro_core::admin::{Scan, SessionKey};
 use bifro_core::ids::TenantIdx;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
-use bifro_events::selection::{ANY_TOPIC, Selected};
-use bifro_mqtt::topic::check_name;
+use bifro_events::selection::Selected;
+use bifro_mqtt::topic::{TopicLimits, check_name};
 use std::sync::Arc;
 
 /// Checks the conditions, and restricts them to what `who` may see.
 pub(crate) fn restrict(selector: Selector, who: &Principal) -> Answer<Selector> {
     if let Some(topic) = &selector.topic {
-        check_name(topic, &ANY_TOPIC).map_err(|error| Problem::invalid("topic", error.to_string()))?;
+        check_name(topic, &TopicLimits::HARD).map_err(|error| Problem::invalid("topic", error.to_string()))?;
     }
     Ok(Selector { tenant: who.scope(selector.tenant)?, ..selector })
 }

@@ -19,8 +19,8 @@ use bifro_core::ports::{InboxMessage, SubOptions};
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::message::{PREVIEW_BYTES, qos};
-use bifro_events::selection::{ANY_TOPIC, address_of};
-use bifro_mqtt::topic::ParsedFilter;
+use bifro_events::selection::address_of;
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
@@ -234,7 +234,7 @@ impl Call for OnSession {
             Op::Subscribe { filter, qos: level } => {
                 // The client's permissions apply when it is back. A group cannot wait for that.
                 let check_deliveries =
-                    ParsedFilter::parse(&filter, &ANY_TOPIC).is_ok_and(|parsed| parsed.group.is_none());
+                    ParsedFilter::parse(&filter, &TopicLimits::HARD).is_ok_and(|parsed| parsed.group.is_none());
                 let (qos, subscription_id) = (qos(level)?, None);
                 let options =
                     SubOptions { qos, no_local: false, retain_as_published: false, subscription_id, check_deliveries };

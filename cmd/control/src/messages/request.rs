@@ -23,10 +23,9 @@ use bifro_core::message::{Message, MessageView};
 use bifro_core::tenant::TenantName;
 use bifro_core::timing::api::{REPLY_TIMEOUT, REPLY_TIMEOUT_MAX};
 use bifro_events::message;
-use bifro_events::selection::ANY_TOPIC;
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::session::Published;
-use bifro_mqtt::topic::{check_filter, filter_matches};
+use bifro_mqtt::topic::{TopicLimits, check_filter, filter_matches};
 use reqwest::StatusCode;
 use serde_json::value::RawValue;
 use std::hash::{BuildHasher, RandomState};
@@ -148,7 +147,7 @@ fn id_of(new: &NewRequest) -> Answer<String> {
 /// The filter of the replies to all such requests, and where they have the id.
 fn listening(reply_topic: &str, id_field: Option<&str>, id: &str) -> Answer<(String, Place)> {
     let invalid = |detail| Problem::invalid("reply_topic", detail);
-    check_filter(&reply_topic.replace(ID, id), &ANY_TOPIC).map_err(|error| invalid(error.to_string()))?;
+    check_filter(&reply_topic.replace(ID, id), &TopicLimits::HARD).map_err(|error| invalid(error.to_string()))?;
     if reply_topic.starts_with(bifro_core::delayed::PREFIX) {
         return Err(invalid("a reply cannot be delayed".to_owned()));
     }

@@ -19,8 +19,7 @@ use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::message::{self, PREVIEW_BYTES};
-use bifro_events::selection::ANY_TOPIC;
-use bifro_mqtt::topic::{check_filter, check_name};
+use bifro_mqtt::topic::{TopicLimits, check_filter, check_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,8 +30,9 @@ const DELETED_AT_ONCE: usize = 1_000;
 calls! { Local: ReadRetained = "read_retained" }
 
 pub(crate) fn checked(filter: Option<String>) -> Answer<Option<String>> {
-    let check =
-        |filter: &str| check_filter(filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()));
+    let check = |filter: &str| {
+        check_filter(filter, &TopicLimits::HARD).map_err(|error| Problem::invalid("filter", error.to_string()))
+    };
     filter.as_deref().map_or(Ok(()), check).map(|()| filter)
 }
 
@@ -191,7 +191,7 @@ pub(crate) async fn clear_retained(local: &Local, by: &str, tenant: &str, found:
 }
 
 async fn find_retained(peers: &Peers, tenant: String, topic: String, payload_bytes_max: usize) -> Answer<Retained> {
-    check_name(&topic, &ANY_TOPIC).map_err(|error| Problem::invalid("topic", error.to_string()))?;
+    check_name(&topic, &TopicLimits::HARD).map_err(|error| Problem::invalid("topic", error.to_string()))?;
     let missing = Problem::not_found(format!("the tenant {tenant:?} has no retained message for {topic:?}"));
     let read = ReadRetained { tenant, filter: Some(topic), from: String::new(), limit: 1, payload_bytes_max };
     call_retain_node(peers, read).await?.0.pop().ok_or(missing)

@@ -12,8 +12,7 @@ use bifro_access::revocations::session_name;
 use bifro_api_types::Timestamp;
 use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionReport};
 use bifro_core::client::{Client, ClientInfo};
-use bifro_events::selection::ANY_TOPIC;
-use bifro_mqtt::topic::ParsedFilter;
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use std::sync::Arc;
 
 /// Entries in one call to the other nodes.
@@ -40,7 +39,7 @@ impl<S: Selection> Selection for Among<S> {
     }
 
     fn has_subscription(&self, full: &str) -> bool {
-        ParsedFilter::parse(full, &ANY_TOPIC).is_ok_and(|filter| filter.group.is_some())
+        ParsedFilter::parse(full, &TopicLimits::HARD).is_ok_and(|filter| filter.group.is_some())
     }
 }
 

@@ -21,8 +21,7 @@ use bifro_broker::{Bans, TenantPolicy};
 use bifro_core::client::{ClientInfo, Peer, Transport, Version};
 use bifro_core::plugin::{Action, Verdict};
 use bifro_events::clock;
-use bifro_events::selection::ANY_TOPIC;
-use bifro_mqtt::topic::{ParsedFilter, check_name};
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits, check_name};
 use std::sync::Arc;
 
 pub async fn list_rules(
@@ -107,10 +106,9 @@ pub async fn delete_rules(store: Arc<RecordStore>, who: Principal, query: RulesQ
 pub async fn check_access(store: Arc<RecordStore>, who: Principal, query: AccessQuery) -> Answer<AccessDecision> {
     let invalid = |error: bifro_mqtt::topic::TopicError| Problem::invalid("topic", error.to_string());
     let (action, is_shared) = match query.action {
-        AccessAction::Publish => check_name(&query.topic, &ANY_TOPIC).map(|()| (Action::Publish, false)),
-        AccessAction::Subscribe => {
-            ParsedFilter::parse(&query.topic, &ANY_TOPIC).map(|parsed| (Action::Subscribe, parsed.group.is_some()))
-        }
+        AccessAction::Publish => check_name(&query.topic, &TopicLimits::HARD).map(|()| (Action::Publish, false)),
+        AccessAction::Subscribe => ParsedFilter::parse(&query.topic, &TopicLimits::HARD)
+            .map(|parsed| (Action::Subscribe, parsed.group.is_some())),
     }
     .map_err(invalid)?;
     let ip = query.address.map(|address| address.parse()).transpose();

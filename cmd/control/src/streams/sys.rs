@@ -19,7 +19,7 @@ use bifro_core::config::AdminConfig;
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_events::message;
 use bifro_events::reports::as_level;
-use bifro_mqtt::topic::{SYS_PREFIX, check_name};
+use bifro_mqtt::topic::{SYS_PREFIX, TopicLimits, check_name};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::HashMap;
@@ -210,7 +210,7 @@ impl Sys {
 
     fn publish(&self, tenant: &str, below: &str, payload: &str) {
         let topic = [SYS_PREFIX, below].concat();
-        if check_name(&topic, &bifro_events::selection::ANY_TOPIC).is_ok() {
+        if check_name(&topic, &TopicLimits::HARD).is_ok() {
             let (publisher, message) =
                 (message::publisher(tenant, "", &topic), message::plain(&topic, payload.as_bytes()));
             self.store.local.shards.tell(0, AdminCommand::Publish(publisher, message, Reply::new(drop)));

@@ -18,8 +18,7 @@ use self::fetch::Message;
 use self::list::Listing;
 use super::progress::Progress;
 use super::{Console, CtlError};
-use bifro_access::auth::grant::PATTERN_LIMITS;
-use bifro_mqtt::topic::check_filter;
+use bifro_mqtt::topic::{TopicLimits, check_filter};
 use clap::{Args, Subcommand};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,7 +62,7 @@ pub(super) struct RetainedArgs {
 impl RetainedArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         for filter in &self.topic {
-            check_filter(filter, &PATTERN_LIMITS)
+            check_filter(filter, &TopicLimits::HARD)
                 .map_err(|error| CtlError::Usage(format!("{filter:?} is not a topic filter ({error})")))?;
         }
         let idle = Duration::from_millis(self.idle_ms);

@@ -7,8 +7,7 @@ use super::conf::split_word;
 use super::report::{Location, Report, read_lines};
 use bifro_access::acl::{LITERAL, needs_literal_mark};
 use bifro_access::auth::LoadError;
-use bifro_access::auth::grant::PATTERN_LIMITS;
-use bifro_mqtt::topic::{check_filter, filter_covers};
+use bifro_mqtt::topic::{TopicLimits, check_filter, filter_covers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -49,7 +48,7 @@ impl Rule {
         if filter.contains('\t') {
             return Err(at.error("mosquitto reads the tab as part of the topic; separate words with spaces"));
         }
-        check_filter(filter, &PATTERN_LIMITS).map_err(|error| {
+        check_filter(filter, &TopicLimits::HARD).map_err(|error| {
             at.error(format!("{filter:?} is not a topic filter ({error}); comments need a line of their own"))
         })?;
         Ok(Self { permission, filter: filter.to_owned() })

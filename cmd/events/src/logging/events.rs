@@ -4,17 +4,24 @@
 //! A line names the client, its address, the event, and the limit or rule that applied ([`Reasons`]). Repeated events
 //! are only counted ([`Repeats`]), except at debug and trace level, where every line matters.
 
+use super::level_filter;
 use super::reasons::Reasons;
 use super::repeats::{Repeated, Repeats, WINDOW};
 use bifro_access::acl::AclAuthorizer;
+use bifro_access::lock;
 use bifro_core::config::{LogConfig, LogLevel};
 use bifro_core::event::{Event, EventKind};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Instant;
+use tracing::level_filters::LevelFilter;
 
 const KINDS: usize = EventKind::ALL.len();
+
+/// In the order of their numbers.
+const LEVELS: [LogLevel; 6] =
+    [LogLevel::Off, LogLevel::Error, LogLevel::Warn, LogLevel::Info, LogLevel::Debug, LogLevel::Trace];
 
 /// One shard's counters, on cache lines of their own.
 #[derive(Debug)]
@@ -60,16 +67,21 @@ impl EventLog {
         }
     }
 
+    fn level(&self, kind: EventKind) -> LogLevel {
+        LEVELS[usize::from(self.levels[kind as usize].load(Ordering::Relaxed))]
+    }
+
     /// Counts and, if its level says so, logs an event. `shard` picks the counters; any number is fine.
     pub fn log_event(&self, shard: usize, event: &Event) {
         let kind = event.kind as usize;
         let stripe = &self.stripes[shard % self.stripes.len()];
         stripe.all[kind].fetch_add(1, Ordering::Relaxed);
-        let level = self.levels[kind].load(Ordering::Relaxed);
-        if !is_written(level) {
+        let level = self.level(event.kind);
+        // An event that the log's filter would drop takes no lock, and is not explained.
+        if level == LogLevel::Off || level_filter(level) > LevelFilter::current() {
             return;
         }
-        let is_counted = level <= LogLevel::Info as u8;
+        let is_counted = level <= LogLevel::Info;
         if !is_counted || self.admit(stripe, event) {
             self.write_line(level, event, &event.detail);
         }
@@ -82,7 +94,7 @@ impl EventLog {
             stripe.flood[event.kind as usize].fetch_add(1, Ordering::Relaxed);
             return false;
         }
-        let mut repeats = self.repeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut repeats = lock(&self.repeats);
         let is_admitted = repeats.admit(Instant::now(), event);
         if repeats.is_flooded(event.kind) {
             is_flooded.store(true, Ordering::Relaxed);
@@ -92,7 +104,7 @@ impl EventLog {
 
     /// Logs the counts of repeated events whose [`WINDOW`] has ended. Call it about once a second.
     pub fn tell_repeated(&self, now: Instant) {
-        let mut repeats = self.repeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut repeats = lock(&self.repeats);
         for &kind in EventKind::ALL {
             if self.is_flooded[kind as usize].swap(false, Ordering::Relaxed) {
                 let counts = self.stripes.iter().map(|stripe| stripe.flood[kind as usize].swap(0, Ordering::Relaxed));
@@ -104,7 +116,7 @@ impl EventLog {
         for Repeated { sample, count } in due {
             let separator = if sample.detail.is_empty() { "" } else { " " };
             let detail = format!("{}{separator}(and {count} more in {} s)", sample.detail, WINDOW.as_secs());
-            self.write_line(self.levels[sample.kind as usize].load(Ordering::Relaxed), &sample, &detail);
+            self.write_line(self.level(sample.kind), &sample, &detail);
         }
     }
 
@@ -118,7 +130,7 @@ impl EventLog {
         self.reasons.read().unwrap_or_else(PoisonError::into_inner).acl.clone()
     }
 
-    fn write_line(&self, level: u8, event: &Event, detail: &str) {
+    fn write_line(&self, level: LogLevel, event: &Event, detail: &str) {
         self.describe(event, |line| log_at(level, &Line { detail, ..line }));
     }
 
@@ -236,33 +248,14 @@ macro_rules! log_line {
     }};
 }
 
-const ERROR: u8 = LogLevel::Error as u8;
-const WARN: u8 = LogLevel::Warn as u8;
-const INFO: u8 = LogLevel::Info as u8;
-const DEBUG: u8 = LogLevel::Debug as u8;
-const TRACE: u8 = LogLevel::Trace as u8;
-
-/// Whether the log's filter lets any line of this level through. If not, an event takes no lock and is not explained.
-fn is_written(level: u8) -> bool {
-    let level = match level {
-        ERROR => tracing::Level::ERROR,
-        WARN => tracing::Level::WARN,
-        INFO => tracing::Level::INFO,
-        DEBUG => tracing::Level::DEBUG,
-        TRACE => tracing::Level::TRACE,
-        _ => return false,
-    };
-    level <= tracing::level_filters::LevelFilter::current()
-}
-
-fn log_at(level: u8, line: &Line<'_>) {
+fn log_at(level: LogLevel, line: &Line<'_>) {
     match level {
-        ERROR => log_line!(ERROR, line),
-        WARN => log_line!(WARN, line),
-        INFO => log_line!(INFO, line),
-        DEBUG => log_line!(DEBUG, line),
-        TRACE => log_line!(TRACE, line),
-        _ => {}
+        LogLevel::Off => {}
+        LogLevel::Error => log_line!(ERROR, line),
+        LogLevel::Warn => log_line!(WARN, line),
+        LogLevel::Info => log_line!(INFO, line),
+        LogLevel::Debug => log_line!(DEBUG, line),
+        LogLevel::Trace => log_line!(TRACE, line),
     }
 }
 

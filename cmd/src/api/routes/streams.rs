@@ -12,8 +12,7 @@ use bifro_control::cluster::status::{INTERVAL, status};
 use bifro_control::keys::Permissions;
 use bifro_control::streams::{Reader, Spec, Streams};
 use bifro_control::{Answer, Control};
-use bifro_events::selection::ANY_TOPIC;
-use bifro_mqtt::topic::check_filter;
+use bifro_mqtt::topic::{TopicLimits, check_filter};
 use futures_util::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +41,7 @@ async fn stream_trace(streams: Arc<Streams>, who: Principal, query: TraceQuery, 
 
 async fn stream_tail(streams: Arc<Streams>, who: Principal, query: TailQuery, http: Http) -> Answer<Response> {
     let TailQuery { tenant, filter } = query;
-    check_filter(&filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()))?;
+    check_filter(&filter, &TopicLimits::HARD).map_err(|error| Problem::invalid("filter", error.to_string()))?;
     respond(&streams, Spec::Tail { tenant: who.tenant(tenant)?, filter }, who, http).await
 }
 

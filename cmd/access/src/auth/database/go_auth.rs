@@ -3,11 +3,11 @@
 //! There a client gets a message if one row allows its subscription, with any `$share/GROUP/`, and one row allows it to
 //! read the topic.
 
-use crate::auth::grant::{PATTERN_LIMITS, push_rule};
+use crate::auth::grant::push_rule;
 use crate::auth::intersection::{Intersection, split_shared};
 use crate::auth::terms::{Matching, Terms};
 use bifro_core::plugin::{Action, Effect, Rule};
-use bifro_mqtt::topic::check_filter;
+use bifro_mqtt::topic::{TopicLimits, check_filter};
 use std::collections::HashSet;
 
 const READ: u8 = 1;
@@ -22,7 +22,7 @@ pub(super) struct Right<'a> {
 
 impl<'a> Right<'a> {
     pub(super) fn parse(topic: &'a str, rw: &str) -> Result<Self, String> {
-        check_filter(topic, &PATTERN_LIMITS).map_err(|_| "topic is not a valid topic filter")?;
+        check_filter(topic, &TopicLimits::HARD).map_err(|_| "topic is not a valid topic filter")?;
         let bits = rw.parse().ok().filter(|bits| *bits <= READ | WRITE | SUBSCRIBE).ok_or("rw must be 0 to 7")?;
         Ok(Self { topic, bits })
     }

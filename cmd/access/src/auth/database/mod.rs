@@ -114,11 +114,6 @@ fn answered<T>(outcome: Result<T, QueryError>) -> Result<Result<T, String>, Call
     }
 }
 
-fn refuse(call: &Call, refusal: Refusal, why: impl Into<String>) -> Answer {
-    call.explain(why);
-    Answer::Refused(refusal)
-}
-
 impl Database {
     pub(super) fn new(
         config: &DatabaseConfig,
@@ -126,23 +121,20 @@ impl Database {
         before: Option<&Self>,
     ) -> Result<Self, LoadError> {
         let pool = config.pool()?;
-        let user_query = Query::parse("user_query", &config.user_query, &pool)?;
+        let user_query = Query::parse("user_query", &config.user_query, &pool, None)?;
         let identifier = user_query.identifier();
         let has_only_rules = config.user_query.is_empty() && config.has_rules_for_all_logins();
         if identifier.is_none() && !has_only_rules {
             let advice = "write a query that finds the user by ${username}, ${clientid} or a field of the certificate";
             return Err(LoadError::setting("auth.database.user_query", advice));
         }
+        let parse_rules = |text| Query::parse("rules_query", text, &pool, None);
         let timeout = Duration::from_secs(config.timeout_s.into());
         Ok(Self {
             identifier,
             user_query,
-            exact_user_query: Query::parse_exact("user_query", &config.user_query, &pool, identifier)?,
-            rules_query: config
-                .rules_query
-                .as_ref()
-                .map(|text| Query::parse("rules_query", text, &pool))
-                .transpose()?,
+            exact_user_query: Query::parse("user_query", &config.user_query, &pool, identifier)?,
+            rules_query: config.rules_query.as_deref().map(parse_rules).transpose()?,
             pool,
             scheme: config.hash,
             admitted: FairTurns::new((config.pool_size + config.queue_max).into()),
@@ -279,7 +271,7 @@ impl Database {
     ) -> Result<T, Answer> {
         let asked = async { if call.is_abandoned() { Err(CallError::Abandoned) } else { lookup.await } };
         match self.queue.run(&place.tenant, asked).await {
-            Ok(found) => found.map_err(|why| refuse(call, Refusal::NotAuthorized, why)),
+            Ok(found) => found.map_err(|why| call.refuse(Refusal::NotAuthorized, why)),
             Err(CallError::Abandoned) => Err(Answer::Refused(Refusal::Unavailable)),
             Err(error) => Err(self.fail(call, &error)),
         }
@@ -297,7 +289,7 @@ impl Database {
 
     fn fail(&self, call: &Call, error: &CallError) -> Answer {
         self.failures.note(call.now().as_unix_secs(), "auth.database.url", error);
-        refuse(call, Refusal::Unavailable, error.to_string())
+        call.refuse(Refusal::Unavailable, error.to_string())
     }
 }
 
@@ -344,10 +336,7 @@ impl Login {
         let Self { database, call, values, .. } = &self;
         match database.ask(call, &place, database.look_up(values)).await {
             Ok(Some(found)) => self.verify(found),
-            Ok(None) => {
-                call.explain("user_query: no row for this user");
-                Answer::NotMine
-            }
+            Ok(None) => call.pass("user_query: no row for this user"),
             Err(refusal) => refusal,
         }
     }
@@ -381,7 +370,7 @@ impl Login {
         let Self { database, call, values, key } = self;
         if !is_right {
             let why = format!("has another password for this user, or hash = \"{}\" is wrong", database.scheme);
-            return refuse(&call, Refusal::BadCredentials, why);
+            return call.refuse(Refusal::BadCredentials, why);
         }
         // A refresh since the query has not seen this client.
         if !database.is_current(found.epoch) {

@@ -56,12 +56,8 @@ fn foreign_placeholder(text: &str) -> Option<(&'static str, &'static str)> {
 }
 
 impl Query {
-    pub(super) fn parse(key: &'static str, text: &str, pool: &Pool) -> Result<Self, LoadError> {
-        Self::parse_exact(key, text, pool, None)
-    }
-
     /// The placeholder `exact` is compared byte by byte.
-    pub(super) fn parse_exact(
+    pub(super) fn parse(
         key: &'static str,
         mut text: &str,
         pool: &Pool,

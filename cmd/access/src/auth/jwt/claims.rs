@@ -60,7 +60,7 @@ pub(super) fn to_grant(
 }
 
 /// A verified token, or the answer of a login service, as the source of `${claim.NAME}` in rules.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(in crate::auth) struct Token {
     claims: Claims,
     is_of_tenants_issuer: bool,
@@ -147,14 +147,18 @@ pub(super) fn check_named(
     match claims.get(claim) {
         None if accepted.is_empty() => Ok(()),
         None => Err(format!("it has no {claim}, and {} is set", key())),
-        Some(Value::Array(values)) if values.iter().any(is_accepted) => Ok(()),
-        Some(value) if is_accepted(value) => Ok(()),
+        Some(value) if elements(value).iter().any(is_accepted) => Ok(()),
         Some(value) => Err(format!(
             "its {claim} is {}, which {} does not list; if the tokens for this broker have that value, set it there",
             shown(value),
             key()
         )),
     }
+}
+
+/// The elements of a list; any other value counts as a list of one.
+pub(super) fn elements(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 /// A claim, truncated for the log.

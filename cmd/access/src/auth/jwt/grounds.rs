@@ -2,6 +2,7 @@
 //!
 //! All keys at a URL count as one key. The issuer rotates them, and that is no reason to disconnect anybody.
 
+use super::claims::elements;
 use super::keys::Claims;
 use super::{Jwt, Keys};
 use crate::auth::grounds::Grounds;
@@ -36,12 +37,7 @@ fn or_absent<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
 
 /// The values of a claim, beginning with the accepted ones.
 fn named<'a>(claims: &'a Claims, claim: &str, accepted: &[String]) -> Vec<&'a str> {
-    let values: &[Value] = match claims.get(claim) {
-        Some(Value::Array(values)) => values,
-        Some(value) => std::slice::from_ref(value),
-        None => &[],
-    };
-    let names = values.iter().filter_map(Value::as_str);
+    let names = claims.get(claim).into_iter().flat_map(elements).filter_map(Value::as_str);
     let (first, rest): (Vec<_>, Vec<_>) = names.partition(|name| accepted.iter().any(|it| it == name));
     or_absent(first.into_iter().chain(rest).take(NAMES_MAX))
 }

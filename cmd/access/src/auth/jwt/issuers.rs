@@ -4,7 +4,7 @@
 //! That is safe, because a false one leads to keys that did not sign the token.
 
 use super::{Jwt, TOKEN_BYTES_MAX, claims, keys, remote};
-use crate::auth::chain::{Answer, Attempt, Call, Provider};
+use crate::auth::chain::{Attempt, Call, Provider};
 use crate::auth::config::{JwtConfig, TokenField};
 use crate::auth::error::LoadError;
 use bifro_core::credentials::Fingerprint;
@@ -37,7 +37,7 @@ impl Issuers {
         let mut old_tables = before.map_or_default(|before| before.tables.clone());
         let mut tables = Vec::new();
         for config in configs {
-            // An old table has one heir at most; two that shared its fetcher would count its failures twice.
+            // An old table has one heir at most; two that shared its fetcher would share its limit on fetches too.
             let same = old_tables.iter().position(|old| remote::is_same(&old.config, config));
             let old = same.map(|at| old_tables.remove(at));
             tables.push(Arc::new(Jwt::load(config, runtime, old.as_deref())?));
@@ -62,11 +62,6 @@ impl Issuers {
     fn of(tables: Vec<Arc<Jwt>>) -> Option<Self> {
         let named = tables.iter().flat_map(|table| table.config.issuers().iter().map(|it| (it.clone(), table.clone())));
         (!tables.is_empty()).then_some(Self { by_issuer: named.collect(), tables })
-    }
-
-    /// Fetches of key sets that failed.
-    pub(in crate::auth) fn failures(&self) -> u64 {
-        self.tables.iter().map(|table| table.failures()).sum()
     }
 
     /// The [grounds](crate::auth::grounds) of all tables.
@@ -120,13 +115,11 @@ impl Issuers {
 impl Provider for Issuers {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         let Some(token) = self.token(call) else {
-            call.explain(format!("there is no token in the place that {} names", self.first().config.key("token")));
-            return Attempt::Now(Answer::NotMine);
+            let key = self.first().config.key("token");
+            return Attempt::Now(call.pass(format!("there is no token in the place that {key} names")));
         };
-        token.and_then(|token| Ok(self.choose(&token)?.clone().verify(call, token))).unwrap_or_else(|problem| {
-            call.explain(problem);
-            Attempt::Now(Answer::Refused(Refusal::BadCredentials))
-        })
+        let attempt = token.and_then(|token| Ok(self.choose(&token)?.clone().verify(call, token)));
+        attempt.unwrap_or_else(|problem| Attempt::Now(call.refuse(Refusal::BadCredentials, problem)))
     }
 
     fn supports_method(&self, method: &str) -> bool {

@@ -146,10 +146,9 @@ impl KeySet {
         }
         let parsers: [PemParser; 3] = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
         let found = parsers.into_iter().find_map(|parse| parse(&pem).ok());
-        Self::of(
-            path,
-            found.ok_or_else(|| LoadError::content(path, "no PEM public key for RSA, P-256, P-384 or Ed25519"))?,
-        )
+        let key =
+            found.ok_or_else(|| LoadError::content(path, "no PEM public key for RSA, P-256, P-384 or Ed25519"))?;
+        Self::of(path, key)
     }
 
     /// A key set in a file, which may hold secrets.
@@ -234,11 +233,7 @@ impl KeySet {
         }
         let mut failure = Unverified::UnknownKey;
         for key in &self.keys {
-            let is_named = match (&header.kid, &key.id) {
-                (Some(wanted), Some(id)) => wanted == id,
-                _ => true,
-            };
-            if !is_named {
+            if header.kid.as_ref().zip(key.id.as_ref()).is_some_and(|(wanted, id)| wanted != id) {
                 continue;
             }
             if !key.supports(algorithm) {
@@ -269,12 +264,8 @@ fn from_jwk(text: &RawValue, is_private: bool) -> Result<VerifyingKey, &'static 
     if matches!(jwk.common.public_key_use, Some(PublicKeyUse::Encryption)) {
         return Err("is for encryption");
     }
-    let algorithm = match jwk.common.key_algorithm {
-        Some(algorithm) => Some(
-            Algorithm::from_str(&algorithm.to_string()).map_err(|_| "has an alg that is unknown or does not sign")?,
-        ),
-        None => None,
-    };
+    let algorithm = jwk.common.key_algorithm.map(|algorithm| Algorithm::from_str(&algorithm.to_string()));
+    let algorithm = algorithm.transpose().map_err(|_| "has an alg that is unknown or does not sign")?;
     if let AlgorithmParameters::OctetKey(secret) = &jwk.algorithm {
         let secret = URL_SAFE_NO_PAD.decode(&secret.value).ok().filter(|secret| is_private && !secret.is_empty());
         let secret = secret.ok_or("is a secret, which must be Base64url and come from a file")?;

@@ -26,7 +26,7 @@ use self::remote::{Fetched, RemoteKeys};
 use super::chain::{Answer, Attempt, Call};
 use super::config::JwtConfig;
 use super::error::LoadError;
-use bifro_core::plugin::Refusal;
+use bifro_core::plugin::{Grant, Refusal};
 use jsonwebtoken::Algorithm;
 use std::sync::Arc;
 
@@ -46,8 +46,8 @@ enum Keys {
 }
 
 impl Jwt {
-    /// Loads the keys, or starts fetching them from a URL. `before` is the table being replaced; its fetched keys
-    /// are reused if their source is unchanged.
+    /// Loads the keys, or starts fetching them from a URL. `before` is a table with the
+    /// [same source](remote::is_same), whose fetched keys are reused.
     ///
     /// # Errors
     /// [`LoadError`], with key or file.
@@ -59,9 +59,7 @@ impl Jwt {
             (None, Some(path), None, None) => Keys::Fixed(KeySet::from_pem_file(path)?),
             (None, None, Some(path), None) => Keys::Fixed(KeySet::from_jwks_file(path)?),
             (None, None, None, Some(url)) => Keys::Remote(match before {
-                Some(Self { config: old, keys: Keys::Remote(keys), .. }) if remote::is_same(old, config) => {
-                    Arc::clone(keys)
-                }
+                Some(Self { keys: Keys::Remote(keys), .. }) => Arc::clone(keys),
                 _ => Arc::new(RemoteKeys::start(config, url, runtime)?),
             }),
             _ => return Err(LoadError::setting(config.name(), "set exactly one source of keys")),
@@ -75,24 +73,14 @@ impl Jwt {
         Ok(Self { config: config.clone(), algorithms, keys })
     }
 
-    /// Fetches of a key set that failed.
-    fn failures(&self) -> u64 {
-        match &self.keys {
-            Keys::Fixed(_) => 0,
-            Keys::Remote(remote) => remote.failures(),
-        }
-    }
-
     fn verify(self: Arc<Self>, call: &Arc<Call>, token: Box<str>) -> Attempt {
         let remote = match &self.keys {
             Keys::Fixed(set) => return Attempt::Now(self.decide(call, &token, Some(set))),
             Keys::Remote(remote) => Arc::clone(remote),
         };
         let Fetched { keys: known, finished } = remote.snapshot();
-        let is_unknown = match &known {
-            Some(set) => matches!(set.verify(&token, &self.algorithms), Err(Unverified::UnknownKey)),
-            None => true,
-        };
+        let lacks_key = |set: &KeySet| set.verify(&token, &self.algorithms) == Err(Unverified::UnknownKey);
+        let is_unknown = known.as_deref().is_none_or(lacks_key);
         let Some(wait) = is_unknown.then(|| remote.refetch(finished)).flatten() else {
             return Attempt::Now(self.decide(call, &token, known.as_deref()));
         };
@@ -107,27 +95,26 @@ impl Jwt {
     fn decide(&self, call: &Call, token: &str, keys: Option<&KeySet>) -> Answer {
         let Some(keys) = keys else {
             let key = self.config.key(self.config.url_key());
-            call.explain(format!("there are no keys yet: {key} has not answered with a usable key set"));
-            return Answer::Refused(Refusal::Unavailable);
+            let why = format!("there are no keys yet: {key} has not answered with a usable key set");
+            return call.refuse(Refusal::Unavailable, why);
         };
-        match keys.verify_with_key(token, &self.algorithms) {
-            Ok((claims, key)) => match claims::to_grant(&self.config, &call.request, &claims, call.date()) {
-                Ok(mut grant) => {
-                    let grounds = self.grounds_of(&claims, key);
-                    grant.attributes.push(Arc::new(Token::new(&self.config, claims)));
-                    grant.attributes.push(Arc::new(grounds));
-                    return Answer::Granted(Box::new(grant));
-                }
-                Err(problem) => {
-                    let user = claims::find(&claims, &self.config.user_claim).ok().flatten();
-                    let whose = user.map(|user| format!(" of {}", claims::shown(user)));
-                    let (whose, table) = (whose.unwrap_or_default(), self.config.mention());
-                    call.explain(format!("the token{whose}{table} is refused: {problem}"));
-                }
-            },
-            Err(unverified) => call.explain(unverified.explain(&self.config)),
+        let (claims, key) = match keys.verify_with_key(token, &self.algorithms) {
+            Ok(verified) => verified,
+            Err(unverified) => return call.refuse(Refusal::BadCredentials, unverified.explain(&self.config)),
+        };
+        match claims::to_grant(&self.config, &call.request, &claims, call.date()) {
+            Ok(grant) => {
+                let grounds = Arc::new(self.grounds_of(&claims, key));
+                let token = Arc::new(Token::new(&self.config, claims));
+                Answer::Granted(Box::new(Grant { attributes: vec![token, grounds], ..grant }))
+            }
+            Err(problem) => {
+                let user = claims::find(&claims, &self.config.user_claim).ok().flatten();
+                let whose = user.map_or_default(|user| format!(" of {}", claims::shown(user)));
+                let table = self.config.mention();
+                call.refuse(Refusal::BadCredentials, format!("the token{whose}{table} is refused: {problem}"))
+            }
         }
-        Answer::Refused(Refusal::BadCredentials)
     }
 }
 

@@ -10,8 +10,7 @@ use crate::auth::config::JwtConfig;
 use crate::auth::error::LoadError;
 use crate::auth::http_client::{self, CallError, Caller, FailureLog};
 use reqwest::Url;
-use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -29,7 +28,6 @@ pub(super) struct RemoteKeys {
     waiters: Arc<Semaphore>,
     refetch_min: Duration,
     wait_max: Duration,
-    failures: Arc<FailureLog>,
 }
 
 /// A snapshot of the key set.
@@ -57,7 +55,7 @@ struct Fetcher {
     interval: Duration,
     state: watch::Sender<Fetched>,
     wanted: Arc<Notify>,
-    failures: Arc<FailureLog>,
+    failures: FailureLog,
 }
 
 /// Whether both configurations mean the same keys, fetched in the same way.
@@ -78,7 +76,7 @@ impl RemoteKeys {
         let key = &config.key(config.url_key());
         let timeout = Duration::from_millis(config.jwks_timeout_ms.into());
         let (sender, state) = watch::channel(Fetched::default());
-        let (wanted, failures) = (Arc::new(Notify::new()), Arc::new(FailureLog::default()));
+        let wanted = Arc::new(Notify::new());
         let proxy = http_client::parse_proxy(&config.key("proxy_url"), config.proxy_url.as_deref())?;
         let caller = Caller::new(proxy.as_ref(), key, config.ca_file.as_deref(), timeout)?;
         let url = http_client::parse_url(key, url)?;
@@ -89,7 +87,7 @@ impl RemoteKeys {
             interval: Duration::from_secs(config.jwks_refresh_s.into()),
             state: sender,
             wanted: Arc::clone(&wanted),
-            failures: Arc::clone(&failures),
+            failures: FailureLog::default(),
         };
         // The task is not joined: it ends when `state`, its only reader, is dropped.
         drop(runtime.spawn(fetcher.run()));
@@ -100,18 +98,12 @@ impl RemoteKeys {
             waiters: Arc::new(Semaphore::new(WAITERS_MAX)),
             refetch_min: Duration::from_secs(config.jwks_refetch_min_s.into()),
             wait_max: timeout * 2,
-            failures,
         })
     }
 
     /// The current keys, with the fetch count to pass to [`Self::refetch`].
     pub(super) fn snapshot(&self) -> Fetched {
         self.state.borrow().clone()
-    }
-
-    /// Fetches that failed.
-    pub(super) fn failures(&self) -> u64 {
-        self.failures.count()
     }
 
     /// Requests a newer key set than that of the caller's snapshot, which was taken after `seen` fetches. Returns a
@@ -132,7 +124,7 @@ impl RemoteKeys {
 
     /// Starts a fetch unless one after the first `seen` is running or complete. Returns false if it is too early.
     fn ensure_fetch_after(&self, seen: u64) -> bool {
-        let mut demand = self.demand.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut demand = crate::lock(&self.demand);
         let finished = self.state.borrow().finished;
         if finished > seen {
             // The caller has not tried the newest keys yet. Do not refuse it or spend the next fetch on it.

@@ -3,7 +3,7 @@
 //! Strings, numbers and booleans are compared as text. Environment variables and placeholders yield nothing else, and
 //! identity providers disagree on whether `true` has quotes.
 
-use super::claims::find;
+use super::claims::{elements, find};
 use super::keys::Claims;
 use crate::auth::config::{JwtConfig, TokenField};
 use crate::auth::error::LoadError;
@@ -83,11 +83,6 @@ pub(super) fn check_claims(config: &JwtConfig, request: &AuthRequest, claims: &C
 fn contains(claim: &Value, wanted: &str, has_words: bool) -> bool {
     let has_words = has_words && claim.is_string();
     elements(claim).iter().filter_map(text).any(|found| parts(&found, has_words).any(|part| part == wanted))
-}
-
-/// The elements of a list; any other value counts as a list of one.
-fn elements(value: &Value) -> &[Value] {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 /// The words of `text`, or all of it as one part.

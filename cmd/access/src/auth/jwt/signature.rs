@@ -13,14 +13,10 @@ use x509_parser::public_key::RSAPublicKey;
 /// # Errors
 /// Why the key would refuse every token.
 pub(super) fn sole_algorithm(key: &DecodingKey) -> Result<Option<Algorithm>, &'static str> {
-    let has_size = |modulus: &[u8]| {
-        let bits = 8 * modulus.iter().skip_while(|&&byte| byte == 0).count();
-        (2048..=8192).contains(&bits).ok_or("is an RSA key of the wrong size; use 2048 to 8192 bits").map(|()| None)
-    };
     match (key.family(), key.kind()) {
-        (_, DecodingKeyKind::RsaModulusExponent { n, .. }) => has_size(n),
-        (AlgorithmFamily::Rsa, DecodingKeyKind::SecretOrDer(der)) => {
-            has_size(RSAPublicKey::from_der(der).map_or(&[], |(_, key)| key.modulus))
+        (AlgorithmFamily::Rsa, _) => {
+            let is_right = (2048..=8192).contains(&(8 * digits(key).len()));
+            is_right.ok_or("is an RSA key of the wrong size; use 2048 to 8192 bits").map(|()| None)
         }
         (AlgorithmFamily::Ec, DecodingKeyKind::SecretOrDer(point)) => {
             let curves = [(Algorithm::ES256, &agreement::ECDH_P256), (Algorithm::ES384, &agreement::ECDH_P384)];
@@ -33,17 +29,19 @@ pub(super) fn sole_algorithm(key: &DecodingKey) -> Result<Option<Algorithm>, &'s
 
 /// It is the same whether the key comes from a PEM file or from a key set, and it does not reveal a secret.
 pub(super) fn fingerprint(key: &DecodingKey) -> Fingerprint {
-    let of = |bytes: &[u8]| {
-        let digits = Vec::from_iter(bytes.iter().copied().skip_while(|&byte| byte == 0));
-        Fingerprint::of(&[digest::digest(&digest::SHA256, &digits).as_ref()])
-    };
-    match (key.family(), key.kind()) {
-        (_, DecodingKeyKind::RsaModulusExponent { n, .. }) => of(n),
+    Fingerprint::of(&[digest::digest(&digest::SHA256, digits(key)).as_ref()])
+}
+
+/// The modulus of an RSA key, or the bytes of any other, without leading zeros.
+fn digits(key: &DecodingKey) -> &[u8] {
+    let bytes: &[u8] = match (key.family(), key.kind()) {
+        (_, DecodingKeyKind::RsaModulusExponent { n, .. }) => n,
         (AlgorithmFamily::Rsa, DecodingKeyKind::SecretOrDer(der)) => {
-            of(RSAPublicKey::from_der(der).map_or(&[], |(_, key)| key.modulus))
+            RSAPublicKey::from_der(der).map_or(&[], |(_, key)| key.modulus)
         }
-        (_, DecodingKeyKind::SecretOrDer(bytes)) => of(bytes),
-    }
+        (_, DecodingKeyKind::SecretOrDer(bytes)) => bytes,
+    };
+    &bytes[bytes.iter().take_while(|&&byte| byte == 0).count()..]
 }
 
 /// `ring` checks a point only when it uses it, so this tries a key agreement.

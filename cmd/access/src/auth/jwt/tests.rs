@@ -524,7 +524,7 @@ fn keys_survive_a_failing_issuer_and_a_reload() {
     *issuer.body.lock().expect("no panic inside") = "garbage".to_owned();
     let unknown = bearer(&sign(Algorithm::EdDSA, Some("unknown"), &claims(), &key));
     assert_eq!(refused(plane.ask(unknown)), Refusal::BadCredentials);
-    assert_eq!(plane.plane.usage().jwks_failures, 1);
+    assert!(issuer.fetched() > 1, "the garbage was fetched");
     granted(plane.ask(good.clone()));
     plane.plane.reload(&config, &[chain], &[]).expect("valid");
     let (_, outcome) = plane.start(good, NOW);

@@ -1,6 +1,5 @@
 //! The four messages of RFC 5802 and their cryptography. Parsing is strict: each message has one accepted form.
 
-use super::file::Credential;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::{digest, hmac};
@@ -72,11 +71,6 @@ impl<'a> ClientFinal<'a> {
     }
 }
 
-/// The broker's first message.
-pub(super) fn server_first(nonce: &str, credential: &Credential) -> String {
-    format!("r={nonce},s={},i={}", encode(&credential.salt), credential.iterations)
-}
-
 /// Whether `proof` shows that the client knows the key whose hash is `stored_key`.
 pub(super) fn proof_is_valid(stored_key: &Key, auth_message: &[u8], proof: &Key) -> bool {
     let signature = sign(stored_key, auth_message);
@@ -87,11 +81,6 @@ pub(super) fn proof_is_valid(stored_key: &Key, auth_message: &[u8], proof: &Key)
     // Comparing HMACs of both values makes this constant-time.
     let key = hmac::Key::new(hmac::HMAC_SHA256, stored_key);
     hmac::verify(&key, &hash(&client_key), hmac::sign(&key, stored_key).as_ref()).is_ok()
-}
-
-/// The ServerSignature in Base64, which proves to the client that the broker has its credential.
-pub(super) fn server_signature(server_key: &Key, auth_message: &[u8]) -> String {
-    encode(&sign(server_key, auth_message))
 }
 
 /// HMAC-SHA-256.
@@ -112,19 +101,8 @@ pub(super) fn encode(bytes: &[u8]) -> String {
 
 /// Reads a `saslname`: `=2C` stands for a comma, `=3D` for an equals sign, and no other `=` may occur.
 fn decode_name(text: &str) -> Option<String> {
-    let mut name = String::with_capacity(text.len());
-    let mut parts = text.split('=');
-    name.push_str(parts.next()?);
-    for part in parts {
-        let (character, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
-            (Some(rest), _) => (',', rest),
-            (_, Some(rest)) => ('=', rest),
-            (None, None) => return None,
-        };
-        name.push(character);
-        name.push_str(rest);
-    }
-    (!name.is_empty()).then_some(name)
+    let is_well_formed = text.split('=').skip(1).all(|rest| rest.starts_with("2C") || rest.starts_with("3D"));
+    (is_well_formed && !text.is_empty()).then(|| text.replace("=2C", ",").replace("=3D", "="))
 }
 
 #[cfg(test)]

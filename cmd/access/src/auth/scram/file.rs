@@ -3,20 +3,14 @@
 
 use super::exchange::{self, Key};
 use crate::auth::error::LoadError;
-use crate::auth::name::parse_login;
-use crate::auth::source;
+use crate::auth::user_file::UserFile;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_core::credentials::Fingerprint;
-use bifro_core::tenant::TenantName;
 use ring::pbkdf2;
 use ring::rand::{SystemRandom, generate};
-use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::path::Path;
-
-/// Largest file: some 100,000 users.
-pub const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// Iterations of new credentials. The client pays for them, at each connection, so they are fewer than a server would
 /// choose.
@@ -31,6 +25,8 @@ pub const ITERATIONS_MAX: u32 = 10_000_000;
 /// Bytes of the salt of new credentials and decoys.
 const SALT_BYTES: usize = 16;
 
+const FORM: &str = "expected `user:iterations:salt:StoredKey:ServerKey`; write it with `bifroctl passwd add --scram`";
+
 /// What the broker stores for a user instead of the password.
 #[derive(Clone)]
 pub struct Credential {
@@ -38,28 +34,13 @@ pub struct Credential {
     pub(super) iterations: u32,
     pub(super) stored_key: Key,
     pub(super) server_key: Key,
-    /// `None` for a decoy.
-    pub(super) identity: Option<Identity>,
-}
-
-/// The owner of a credential.
-#[derive(Clone)]
-pub(super) struct Identity {
-    pub(super) tenant: Option<TenantName>,
-    pub(super) user: Box<str>,
-}
-
-impl Identity {
-    /// Identifies the line that gives this user this key.
-    pub(super) fn line(&self, stored_key: &Key) -> Fingerprint {
-        Fingerprint::of(&[self.tenant.as_deref().unwrap_or_default().as_bytes(), self.user.as_bytes(), stored_key])
-    }
 }
 
 /// The provider: the file in memory.
 #[derive(Clone)]
 pub(in crate::auth) struct ScramFile {
-    credentials: HashMap<Box<str>, Credential>,
+    pub(in crate::auth) users: UserFile,
+    credentials: Vec<Credential>,
     /// Derived from the file, so that decoys are the same on every node that has it, and after a restart.
     decoy_key: Key,
     decoy_iterations: u32,
@@ -71,51 +52,23 @@ impl ScramFile {
     /// # Errors
     /// [`LoadError`], with file and line.
     pub(in crate::auth) fn load(path: &Path) -> Result<Self, LoadError> {
-        let mut credentials = HashMap::new();
-        let (mut secret, mut iterations) = (Vec::new(), None);
-        for (number, line) in source::read_lines(path, FILE_BYTES_MAX)? {
-            let fail = |problem: String| LoadError::line(path, number, problem);
-            let (login, rest) = line.split_once(':').unwrap_or((&line, ""));
-            let credential = Credential::parse(login, rest).map_err(fail)?;
-            iterations.get_or_insert(credential.iterations);
-            secret.extend_from_slice(&credential.stored_key);
-            if credentials.insert(login.into(), credential).is_some() {
-                return Err(fail(format!("{login:?} appears a second time; keep one of the lines")));
-            }
-        }
-        let decoy_iterations = iterations.unwrap_or(ITERATIONS_DEFAULT);
-        Ok(Self { credentials, decoy_key: exchange::hash(&secret), decoy_iterations })
-    }
-
-    /// Tenant and user of each line that a newer file lacks, or has with another key.
-    pub(in crate::auth) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
-        let newer = |login: &str| newer.and_then(|file| file.credentials.get(login));
-        let gone = self
-            .credentials
-            .iter()
-            .filter(|(login, old)| newer(login).is_none_or(|new| new.stored_key != old.stored_key));
-        let identities = gone.filter_map(|(_, old)| old.identity.clone());
-        identities.map(|identity| (identity.tenant, identity.user)).collect()
-    }
-
-    pub(in crate::auth) fn lines(&self) -> impl Iterator<Item = Fingerprint> {
-        self.credentials.values().filter_map(|one| Some(one.identity.as_ref()?.line(&one.stored_key)))
-    }
-
-    /// Leaves out the users that `older` lacks.
-    pub(in crate::auth) fn among(mut self, older: &Self) -> Self {
-        self.credentials.retain(|login, _| older.has(login));
-        self
-    }
-
-    pub(in crate::auth) fn has(&self, login: &str) -> bool {
-        self.credentials.contains_key(login)
+        let mut credentials = Vec::new();
+        let users = UserFile::load(path, FORM, &mut |login, text| {
+            let credential = Credential::parse(text)?;
+            let (tenant, user) = login.split_once('/').unwrap_or(("", login));
+            let line = Fingerprint::of(&[tenant.as_bytes(), user.as_bytes(), &credential.stored_key]);
+            credentials.push(credential);
+            Ok(line)
+        })?;
+        let secret = Vec::from_iter(credentials.iter().flat_map(|credential| credential.stored_key));
+        let decoy_iterations = credentials.first().map_or(ITERATIONS_DEFAULT, |first| first.iterations);
+        Ok(Self { users, credentials, decoy_key: exchange::hash(&secret), decoy_iterations })
     }
 
     /// The credential of `login`. An unknown login gets a plausible decoy that never authenticates.
     pub(super) fn credential_or_decoy(&self, login: &str) -> Credential {
-        if let Some(credential) = self.credentials.get(login) {
-            return credential.clone();
+        if let Some(user) = self.users.get(login) {
+            return self.credentials[user.index].clone();
         }
         let material = exchange::sign(&self.decoy_key, login.as_bytes());
         Credential {
@@ -123,7 +76,6 @@ impl ScramFile {
             iterations: self.decoy_iterations,
             stored_key: exchange::sign(&self.decoy_key, &material),
             server_key: material,
-            identity: None,
         }
     }
 }
@@ -138,7 +90,6 @@ impl Credential {
             iterations: iterations.get(),
             stored_key: exchange::hash(&exchange::sign(&salted, b"Client Key")),
             server_key: exchange::sign(&salted, b"Server Key"),
-            identity: None,
         }
     }
 
@@ -154,16 +105,15 @@ impl Credential {
         format!("{}:{salt}:{stored}:{server}", self.iterations)
     }
 
-    /// Parses a line that was split at its first colon.
+    /// Parses the part of a line that follows the login.
     ///
     /// # Errors
     /// What is wrong with it, as a sentence.
-    pub fn parse(login: &str, rest: &str) -> Result<Self, String> {
-        let name = parse_login(login)?;
+    pub fn parse(text: &str) -> Result<Self, String> {
         let advice = "write it with `bifroctl passwd add --scram`";
-        let fields: Vec<&str> = rest.trim_end().split(':').collect();
+        let fields: Vec<&str> = text.trim_end().split(':').collect();
         let [iterations, salt, stored_key, server_key] = fields[..] else {
-            return Err(format!("expected `user:iterations:salt:StoredKey:ServerKey`; {advice}"));
+            return Err(FORM.to_owned());
         };
         let iterations: u32 =
             iterations.parse().map_err(|_| format!("{iterations:?} is not a number of iterations; {advice}"))?;
@@ -185,7 +135,6 @@ impl Credential {
             iterations,
             stored_key: key("StoredKey", stored_key)?,
             server_key: key("ServerKey", server_key)?,
-            identity: Some(Identity { tenant: name.tenant.map(TenantName::from), user: name.user.into() }),
         })
     }
 

@@ -17,12 +17,10 @@ pub mod file;
 
 pub(super) use self::file::ScramFile;
 
-use self::exchange::{ClientFinal, ClientFirst, Opening, proof_is_valid, server_first, server_signature};
+use self::exchange::{ClientFinal, ClientFirst, Opening, proof_is_valid};
 use self::file::Credential;
 use super::chain::{Answer, Attempt, Call, Provider};
-use super::name::file_key;
-use bifro_core::credentials::{Credentials, Proof};
-use bifro_core::plugin::{AuthRequest, EnhancedAuth, Grant, Refusal};
+use bifro_core::plugin::{AuthRequest, EnhancedAuth, Refusal};
 use ring::rand::{SecureRandom, SystemRandom};
 use std::sync::Arc;
 
@@ -54,16 +52,12 @@ impl ScramFile {
 
     fn open_with(&self, request: &AuthRequest, message: &str, nonce: &str) -> Option<Answer> {
         let first = ClientFirst::parse(message)?;
-        let user = file_key(request, &first.user, |login| self.has(login)).into_owned();
+        let user = self.users.login(request, &first.user).into_owned();
         let credential = self.credential_or_decoy(&user);
-        let opening = Opening {
-            gs2_header: first.gs2_header.to_owned(),
-            nonce: format!("{}{nonce}", first.nonce),
-            client_first_bare: first.bare.to_owned(),
-            server_first: String::new(),
-            user,
-        };
-        let opening = Opening { server_first: server_first(&opening.nonce, &credential), ..opening };
+        let nonce = format!("{}{nonce}", first.nonce);
+        let server_first = format!("r={nonce},s={},i={}", exchange::encode(&credential.salt), credential.iterations);
+        let (gs2_header, client_first_bare) = (first.gs2_header.to_owned(), first.bare.to_owned());
+        let opening = Opening { user, gs2_header, nonce, client_first_bare, server_first };
         let state = serde_json::to_vec(&opening).ok()?;
         Some(Answer::Continue { data: opening.server_first.into_bytes().into(), state: state.into() })
     }
@@ -76,18 +70,14 @@ impl ScramFile {
             return None;
         }
         let auth_message = format!("{},{},{}", opening.client_first_bare, opening.server_first, last.without_proof);
-        // Look the user up again, since the file may have been reloaded. A decoy has no identity, so it always fails.
-        let Credential { stored_key, server_key, identity, .. } = self.credential_or_decoy(&opening.user);
+        // Look the user up again, since the file may have been reloaded. A decoy has no user, so it always fails.
+        let Credential { stored_key, server_key, .. } = self.credential_or_decoy(&opening.user);
         let valid = proof_is_valid(&stored_key, auth_message.as_bytes(), &last.proof);
-        let identity = identity.filter(|_| valid)?;
-        let signature = server_signature(&server_key, auth_message.as_bytes());
-        Some(Answer::Granted(Box::new(Grant {
-            credentials: Credentials { proof: Proof::File(identity.line(&stored_key)), certificate: None },
-            tenant: identity.tenant,
-            user: identity.user,
-            data: Some(format!("v={signature}").into_bytes().into()),
-            ..Grant::default()
-        })))
+        let mut grant = self.users.get(&opening.user).filter(|_| valid)?.grant();
+        // The ServerSignature proves to the client that the broker has its credential.
+        let signature = exchange::encode(&exchange::sign(&server_key, auth_message.as_bytes()));
+        grant.data = Some(format!("v={signature}").into_bytes().into());
+        Some(Answer::Granted(grant))
     }
 }
 

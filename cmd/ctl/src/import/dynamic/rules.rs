@@ -8,9 +8,8 @@ use super::file::{Acl, Defaults, Role, Source};
 use crate::import::acl::{BRIDGE_STATE, quote};
 use crate::import::report::{Location, Report};
 use bifro_access::auth::LoadError;
-use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_access::auth::intersection::{Intersection, split_shared};
-use bifro_mqtt::topic::{check_filter, filter_covers};
+use bifro_mqtt::topic::{TopicLimits, check_filter, filter_covers};
 use std::cmp::Reverse;
 
 const UNKNOWN: &str = "ACL left out: mosquitto ignores its acltype too; correct the type and import again";
@@ -134,7 +133,7 @@ impl RoleAcls {
             _ => Err(UNKNOWN),
         };
         let Ok(list) = list.inspect_err(|advice| report.note(&at, *advice)) else { return Ok(()) };
-        if check_filter(topic, &PATTERN_LIMITS).is_err() || topic.contains(char::is_control) {
+        if check_filter(topic, &TopicLimits::HARD).is_err() || topic.contains(char::is_control) {
             return Err(at.error(format!("{topic:?} is not a topic filter; correct it or remove the ACL")));
         }
         let placeholders = if kind == "subscribeliteral" { Placeholders::Literal } else { placeholders };

@@ -134,10 +134,7 @@ fn fits(grant: &OidcGrant, claims: &Claims) -> bool {
         Value::Bool(_) | Value::Number(_) => grant.value.parse::<Value>().is_ok_and(|wanted| wanted == *value),
         _ => false,
     };
-    match trusted(claims, &grant.claim) {
-        Some(Value::Array(values)) => values.iter().any(equals),
-        value => value.is_some_and(equals),
-    }
+    trusted(claims, &grant.claim).into_iter().flat_map(claims::elements).any(equals)
 }
 
 /// Keycloak names organizations in a list, or as the keys of an object.

@@ -122,11 +122,9 @@ impl Provider {
         config.client_secret_file.as_deref().map(read_secret).transpose()?;
         let proxy = http_client::parse_proxy("admin.oidc.proxy_url", config.proxy_url.as_deref())?;
         let ca_file = config.ca_file.as_deref().map(Path::new);
+        let issuer = http_client::parse_url("admin.oidc.issuer_url", &config.issuer_url)?;
         Ok(Self {
-            document_url: discovery::document_url(&http_client::parse_url(
-                "admin.oidc.issuer_url",
-                &config.issuer_url,
-            )?),
+            document_url: discovery::document_url(&issuer),
             caller: Caller::new(proxy.as_ref(), "admin.oidc.ca_file", ca_file, TIMEOUT)?,
             config: config.clone(),
         })

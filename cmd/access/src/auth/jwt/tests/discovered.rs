@@ -96,7 +96,6 @@ fn keys_survive_a_failing_document_and_a_reload_but_not_a_change_of_issuer() {
     granted(plane.ask(token(&site.url, "k", &key)));
     site.put(DOCUMENT, "<html>".to_owned());
     assert_eq!(refused(plane.ask(token(&site.url, "unknown", &key))), Refusal::BadCredentials);
-    assert!(plane.plane.usage().jwks_failures > 0);
     let mut after_reload = |issuer: &str| {
         let config = fetching("issuer_url", issuer);
         plane.plane.reload(&config, &[vec![ProviderKind::Jwt]], &[]).expect("valid");

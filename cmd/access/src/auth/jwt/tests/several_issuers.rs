@@ -136,7 +136,7 @@ fn an_issuer_without_keys_keeps_only_its_own_clients_out() {
     let text = format!("{}[[jwt_issuer]]\nissuer = ['down']\njwks_url = '{}'\n{MARKED}", acme.table(""), server.url);
     let mut plane = Plane::on(runtime, &auth(&text), &[ProviderKind::Jwt]);
     assert_eq!(refused(plane.ask(acme.token_of(json!("down")))), Refusal::Unavailable);
-    assert!(plane.plane.usage().jwks_failures > 0);
+    assert!(server.fetched() > 0);
     granted(plane.ask(acme.token_of(json!("acme"))));
 }
 
