@@ -32,5 +32,4 @@ mod recorded;
 pub mod retain;
 mod slots;
 
-pub use bifro_core::{changes, span};
 pub use key::{ReplyTo, TenantKey, TenantKeyRef, named_client};

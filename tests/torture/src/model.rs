@@ -2,8 +2,8 @@
 //! rebuild the model after a crash.
 
 use crate::payload::{Kind, Payload};
+use bifro_core::changes::Changes;
 use bifro_core::rng::Prng;
-use bifro_range::changes::Changes;
 use std::collections::BTreeMap;
 
 /// A record's kind and number. Sorts like the stored key.

@@ -14,9 +14,10 @@ use super::delayed::SCHEDULE;
 use super::session::{Inbox, Presence};
 use super::summaries::key_of;
 use super::table::InboxTable;
-use crate::record::{Reader, RecordError, Writer};
-use crate::span::Span;
+use crate::record::{Reader, Writer};
+use bifro_core::changes::RecordError;
 use bifro_core::ids::Slot;
+use bifro_core::span::Span;
 
 /// The delayed messages lie between the schedules and these records.
 pub(super) const ABSENCE: u8 = SCHEDULE + 2;

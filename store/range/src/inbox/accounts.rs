@@ -4,7 +4,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | [reference](crate::changes) | the blob of a message or a chunk |
+//! | [reference](bifro_core::changes) | the blob of a message or a chunk |
 //! | counter | generation of the newest session |
 //! | message, number | a message that several sessions have queued, or that has a blob: it is [shared](super::shared) |
 //! | session, slot | client, epoch, expiry, will, messages in flight at the detach, the [`trailer`] |
@@ -33,15 +33,15 @@ use super::subscriptions::Subscription;
 use super::summaries::Summaries;
 use super::table::Totals;
 use super::trailer;
-use crate::changes::Changes;
-use crate::record::{RecordError, Writer, write_client, write_message};
-use crate::span::Span;
+use crate::record::{Writer, write_client, write_message};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::{Changes, RecordError};
 use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
 use bifro_core::message::{Message, QoS};
 use bifro_core::origins::{Note, OriginKey, Origins, REFUSED, Seen, note_of, origin_key};
 use bifro_core::ports::{FutureWill, Given, Origin, SubOptions};
+use bifro_core::span::Span;
 use bifro_core::time::{Calendar, Instant};
 use bifro_core::timing::NUMBERS_KEPT_FOR;
 use core::ops::Range;

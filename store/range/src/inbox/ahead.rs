@@ -91,7 +91,7 @@ pub(super) struct Ahead {
     is_prompt: bool,
     /// A written message that will show whether the client is prompt, and when it was pushed.
     probe: Option<(InboxSeq, Instant)>,
-    /// The deletion of a consumed message may be [postponed](crate::changes::Changes::postpone).
+    /// The deletion of a consumed message may be [postponed](bifro_core::changes::Changes::postpone).
     has_postponed: bool,
 }
 

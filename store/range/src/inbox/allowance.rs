@@ -5,9 +5,9 @@ use crate::limits::{
     INBOX_ALLOWANCE_BYTES_MIN, INBOX_FETCH_BYTES_MAX, INBOX_FETCH_MESSAGES_MAX, INBOX_FIRST_FETCH_MESSAGES_MAX,
     OFFLINE_QOS0_BUDGET_PARTS, PAGED_IN_BUDGET_PARTS, WIDE_FETCH_BYTES_MAX,
 };
-use crate::span::Priority;
 use bifro_core::fair;
 use bifro_core::limits::INBOX_PUSH_WINDOW;
+use bifro_core::span::Priority;
 
 /// The bytes of messages that one session may have in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,6 @@
 
 use crate::dist::RouteFilter;
 use crate::key::ReplyTo;
-use crate::span::{Priority, Span};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -10,6 +9,7 @@ use bifro_core::delayed::DelayedOutcome;
 use bifro_core::event::Event;
 use bifro_core::ids::{ConnRef, TenantIdx};
 use bifro_core::ports::{Attached, DuePublish, InboxAnswer, PortError, Receiver};
+use bifro_core::span::{Priority, Span};
 
 /// An effect of an [`InboxTable`](super::InboxTable), to be carried out in order.
 #[derive(Debug)]

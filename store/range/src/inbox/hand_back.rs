@@ -11,7 +11,6 @@ use super::queue::{Queued, Resident, Stage};
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::limits::{HANDED_BACK_QOS2_MAX, REMOVED_PER_STEP_MAX};
-use crate::span::Priority;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -19,6 +18,7 @@ use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, TenantIdx};
 use bifro_core::message::QoS;
 use bifro_core::ports::{DuePublish, HandedBack, InternalKind, OwnerRef, StoredPublish};
+use bifro_core::span::Priority;
 use bifro_core::time::Instant;
 
 impl InboxTable {

@@ -10,9 +10,10 @@
 
 use super::log::{read_position, read_runs, write_position, write_runs};
 use crate::limits::{KEPT_SEGMENTS, KEPT_SEGMENTS_MAX, REPLAYS_MAX};
-use crate::record::{Reader, RecordError, Writer};
+use crate::record::{Reader, Writer};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::{Batch, Note, Position};
 use core::ops::Range;

@@ -12,13 +12,14 @@ use super::session::{Inbox, Presence};
 use super::shared::{HAS_BLOB, Readers};
 use super::summaries::{READERS, Summary, key_of, key_of_readers};
 use super::table::InboxTable;
-use crate::record::{Reader, RecordError};
-use crate::span::Span;
+use crate::record::Reader;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::Message;
+use bifro_core::span::Span;
 use bifro_core::time::Instant;
 use hashbrown::HashMap;
 

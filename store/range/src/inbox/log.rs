@@ -9,12 +9,12 @@
 use super::accounts::{Key, Kind, key};
 use super::blob_chunk::BlobChunk;
 use super::kept::Kept;
-use crate::changes::Changes;
 use crate::limits::{CHUNK_BYTES, CHUNKS_REMOVED_PER_STEP_MAX};
-use crate::record::{Reader, RecordError, Writer};
+use crate::record::{Reader, Writer};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::blob::Blob;
+use bifro_core::changes::{Changes, RecordError};
 use bifro_core::ids::Slot;
 use bifro_core::queue::{Batch, Entries, LogKind, LogState, Note, PartitionEntry, Position};
 use core::ops::Range;

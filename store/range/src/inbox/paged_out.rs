@@ -1,8 +1,9 @@
 //! What a queue knows of the messages that it has on disk only. Its size does not depend on their number.
 
 use crate::limits::EXPIRY_SWEEP_PAUSE;
-use crate::record::{Reader, RecordError, Writer};
+use crate::record::{Reader, Writer};
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::InboxSeq;
 use bifro_core::sparse::Empty;
 use bifro_core::time::{Instant, earlier};

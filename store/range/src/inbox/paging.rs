@@ -26,12 +26,13 @@ use super::table::InboxTable;
 use crate::limits::{
     INBOX_FETCH_BYTES_MAX, INBOX_PACED_AFTER, INBOX_PACED_BYTES_MIN, INBOX_RESIDENT_BYTES_MAX, INBOX_RESIDENT_MAX,
 };
-use crate::record::{Reader, RecordError, read_message};
-use crate::span::{Pair, Priority};
+use crate::record::{Reader, read_message};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, Slot};
 use bifro_core::message::Message;
+use bifro_core::span::{Pair, Priority};
 use bifro_core::time::{Calendar, Instant, earlier};
 use hashbrown::HashMap;
 

@@ -13,14 +13,13 @@ use super::partition_annex::{self, Journal, Progress};
 use super::partition_room::SPACE;
 use super::session::Inbox;
 use super::table::InboxTable;
-use crate::changes::Changes;
 use crate::key::ReplyTo;
 use crate::limits::{KEPT_REVIEW_INTERVAL, REMOVAL_PAUSE};
-use crate::record::{Reader, RecordError, Writer};
-use crate::span::{Priority, Span};
+use crate::record::{Reader, Writer};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::{Changes, RecordError};
 use bifro_core::client::split_id;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{PublisherKey, Slot};
@@ -32,6 +31,7 @@ use bifro_core::queue::{
     EntryId, LogKind, PRESENCE_PREFIX, PartitionEntry, PartitionId, Position, Share, Stake, connector_key,
 };
 use bifro_core::settings::Quota;
+use bifro_core::span::{Priority, Span};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Instant, earlier};
 use smallvec::SmallVec;

@@ -8,12 +8,12 @@ use super::accounts::Key;
 use super::log::{Log, read_runs, write_runs};
 use super::partition::{Partition, Partitions};
 use super::summaries::{READERS, key_of};
-use crate::changes::Changes;
-use crate::record::{Reader, RecordError, Writer};
-use crate::span::Span;
+use crate::record::{Reader, Writer};
 use alloc::vec::Vec;
+use bifro_core::changes::{Changes, RecordError};
 use bifro_core::ids::Slot;
 use bifro_core::queue::{EntryId, JournalEntry, LogKind, Note, Position};
+use bifro_core::span::Span;
 
 pub(super) const PROGRESS: u8 = READERS + 1;
 pub(super) const KEPT: u8 = READERS + 2;

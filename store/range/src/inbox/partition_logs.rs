@@ -3,8 +3,8 @@
 use super::kept::Replay;
 use super::mutation::Mutation;
 use super::partition::Partition;
-use crate::changes::Changes;
 use crate::limits::COPIES_REMEMBERED_MAX;
+use bifro_core::changes::Changes;
 use bifro_core::queue::{Batch, Entries, LogKind, PartitionEntry, PartitionOutcome, Position, Settlement};
 
 impl Partition {

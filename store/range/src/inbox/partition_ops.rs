@@ -7,18 +7,18 @@ use super::partition::{Owner, Partition};
 use super::session::Presence;
 use super::table::InboxTable;
 use crate::key::{ReplyTo, named_client};
-use crate::record::RecordError;
-use crate::span::Pair;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::Slot;
 use bifro_core::message::QoS;
 use bifro_core::ports::{InboxAnswer, OwnerRef, SubOptions};
 use bifro_core::queue::{
     Batch, LogKind, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position, QueueSelector, Stake, Terms,
 };
+use bifro_core::span::Pair;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 

@@ -13,9 +13,9 @@
 use super::effect::InboxEffect;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
-use crate::changes::Changes;
 use crate::key::ReplyTo;
 use alloc::vec::Vec;
+use bifro_core::changes::Changes;
 use bifro_core::client::Client;
 use bifro_core::message::QoS;
 use bifro_core::ports::{DetachState, InternalKind, OwnerRef, StoredPublish};

@@ -4,13 +4,14 @@ use super::accounts::{Kind, key};
 use super::queue::{Resident, SharedSources, Stored};
 use super::summaries::key_of_readers;
 use crate::dist::RouteFilter;
-use crate::record::{Reader, RecordError, Writer, read_message, write_message};
-use crate::span::Span;
+use crate::record::{Reader, Writer, read_message, write_message};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::{Message, QoS};
 use bifro_core::ports::{GroupName, InboxMessage};
+use bifro_core::span::Span;
 use core::num::NonZeroU32;
 use smallvec::SmallVec;
 

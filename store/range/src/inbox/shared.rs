@@ -5,10 +5,10 @@
 
 use super::accounts::{Kind, key};
 use super::summaries::key_of_readers;
-use crate::changes::Changes;
 use crate::record::Writer;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::{Arc, Weak};
+use bifro_core::changes::Changes;
 use bifro_core::message::Message;
 use hashbrown::HashMap;
 

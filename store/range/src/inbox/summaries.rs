@@ -17,8 +17,9 @@ use super::accounts::{Key, Kind};
 use super::paged_out::PagedOut;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
-use crate::record::{Reader, RecordError, Writer};
+use crate::record::{Reader, Writer};
 use alloc::collections::BTreeSet;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::Slot;
 
 /// Among the keys of chunks, it is that of a slot which no table reaches.

@@ -1,8 +1,9 @@
 //! What dispatchers and supervisors tell each other, and its encoding between nodes.
 
-use crate::record::{Reader, RecordError, Writer};
+use crate::record::{Reader, Writer};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::jobs::{Failure, Fate, Offer};
 use bifro_core::queue::{PartitionEntry, Share};

@@ -6,9 +6,10 @@
 //! unchanged.
 
 use super::stored::read_view;
-use super::{Reader, RecordError, Writer, read_client, write_client, write_view};
+use super::{Reader, Writer, read_client, write_client, write_view};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::credentials::{Credentials, Words};
 use bifro_core::message::{Message, MessageView};

@@ -3,10 +3,11 @@
 //! It travels as an ordinary publish, the *envelope*. So it has the order, the retries and the QoS 2 of any other. The
 //! envelope's topic begins with [`ENVELOPE_PREFIX`], and its sender field has all that a publish lacks.
 
-use super::{Reader, RecordError, Writer, decode_client, encode_client, read_message, write_message};
+use super::{Reader, Writer, decode_client, encode_client, read_message, write_message};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::delayed::{Delay, DelayedMessage, ENVELOPE_PREFIX};
 use bifro_core::message::{Flags, Message, MessageView, QoS};

@@ -13,7 +13,6 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use bifro_core::changes::RecordError;
 pub(crate) use carried::to_local_clock;
 pub use carried::{decode_client, decode_message, encode_client, encode_message};
 pub use delayed::DelayEnvelope;
@@ -22,6 +21,7 @@ pub(crate) use stored::{ReadMessage, read_client, read_message, read_view, write
 
 use crate::limits::RECORD_BYTES_MAX;
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::time::{Calendar, Instant};
 
 /// Version of every encoding of this crate. A newer one is refused, not guessed at.

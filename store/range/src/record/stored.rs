@@ -1,9 +1,10 @@
 //! Messages and the identities of their publishers, as they are stored.
 
-use super::{Reader, RecordError, Writer};
+use super::{Reader, Writer};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::blob::{Blob, BlobId};
+use bifro_core::changes::RecordError;
 use bifro_core::client::{Client, ClientInfo, Peer, Transport, Version};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{Flags, Message, MessageView, QoS};

@@ -9,12 +9,11 @@
 use super::records::{self, Record};
 use super::versions::Replica;
 use super::{Metadata, RetainEffect, RetainTable};
-use crate::changes::Changes;
 use crate::key::TenantKey;
 use crate::limits::RETAINED_PINNED_BYTES_MAX;
-use crate::record::RecordError;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use bifro_core::changes::{Changes, RecordError};
 use bifro_core::ids::TenantIdx;
 use bifro_core::message::{Message, MessageView};
 use bifro_core::ports::RetainedMessage;

@@ -13,8 +13,8 @@
 
 use super::{Replica, RetainTable, Version};
 use crate::limits::{RETAINED_IN_STEP_MARGIN, RETAINED_IN_STEP_NODES_MAX};
-use crate::record::{Reader, RecordError, Writer};
-use bifro_core::changes::HORIZON_KEY;
+use crate::record::{Reader, Writer};
+use bifro_core::changes::{HORIZON_KEY, RecordError};
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::time::Instant;
 use litemap::LiteMap;

@@ -19,19 +19,18 @@ mod versions;
 #[cfg(test)]
 mod versions_tests;
 
-pub use bifro_core::changes::HORIZON_KEY;
 pub use digests::{BUCKETS, Bookmark, Digests, bucket_of};
 pub use find::{Find, FindLimits, Reached};
 pub use records::loaded_keys;
 pub use versions::{Replica, Version};
 
-use crate::changes::Changes;
 use crate::deadlines::Deadlines;
 use crate::key::{ReplyTo, TenantKey, named_client};
 use crate::limits::{LATE_WILL_BACKDATED_BY, RETAINED_EXPIRED_PER_CALL_MAX, RETAINED_EXPIRY_GRAIN};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::Changes;
 use bifro_core::client::Client;
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::limits::RETAINED_OVERHEAD_BYTES;

@@ -2,10 +2,10 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | [reference](crate::changes) | the blob of a message |
+//! | [reference](bifro_core::changes) | the blob of a message |
 //! | tenant, topic | the whole message with its publisher and version; or its *head* |
 //! | [`BODY`], tenant, topic | the whole message, if the other key has its head |
-//! | [`HORIZON_KEY`](super::HORIZON_KEY) | the [horizon](super::horizon) |
+//! | [`HORIZON_KEY`](bifro_core::changes::HORIZON_KEY) | the [horizon](super::horizon) |
 //!
 //! A head is a message without properties and payload, followed by their size. A start reads no body, so its time does
 //! not depend on large payloads. Only data format 2 has heads: see [`super::conversion`].
@@ -13,18 +13,18 @@
 use super::cache::{Place, stand_in};
 use super::versions::Version;
 use super::{Metadata, RetainTable, TopicChange, round_up};
-use crate::changes::Changes;
 use crate::key::TenantKey;
 use crate::limits::RECORD_BYTES_MAX;
-use crate::record::{ReadMessage, Reader, RecordError, Writer, read_client, read_view, write_client, write_view};
-use crate::span::Span;
+use crate::record::{ReadMessage, Reader, Writer, read_client, read_view, write_client, write_view};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::{Changes, RecordError};
 use bifro_core::client::Client;
 use bifro_core::ids::keyed_hash;
 use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::settings::Resource;
+use bifro_core::span::Span;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Calendar;
 
@@ -37,11 +37,11 @@ const FIELD_BYTES: usize = 48;
 /// The first byte of a body's key. The keys that a start reads begin with a lower one.
 const BODY: u8 = 2;
 
-const _: () = assert!(crate::record::FORMAT < BODY && BODY < super::HORIZON_KEY[0]);
+const _: () = assert!(crate::record::FORMAT < BODY && BODY < bifro_core::changes::HORIZON_KEY[0]);
 
 /// The keys that a start reads.
 pub fn loaded_keys() -> Span {
-    Span::new(&[crate::changes::REFERENCE + 1], &[BODY])
+    Span::new(&[bifro_core::changes::REFERENCE + 1], &[BODY])
 }
 
 /// A decoded value.

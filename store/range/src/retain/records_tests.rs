@@ -1,9 +1,8 @@
 //! The stored table: exact record changes, and recovery to an equal table at any point.
 
 use super::*;
-use crate::changes::{Change, Changes};
-use crate::record::RecordError;
 use alloc::collections::BTreeMap;
+use bifro_core::changes::{Change, Changes, RecordError};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::settings::{QuotaLimits, TenantSettings};

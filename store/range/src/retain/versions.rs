@@ -14,8 +14,9 @@ use crate::key::{TenantKey, TenantKeyRef};
 use crate::limits::{
     RETAINED_CLEARED_BUDGET_PARTS, RETAINED_CLEARED_BYTES_MAX, RETAINED_CLEARED_FOR, RETAINED_CLEARED_MAX,
 };
-use crate::record::{Reader, RecordError, Writer, read_client, read_view, to_local_clock, write_client, write_message};
+use crate::record::{Reader, Writer, read_client, read_view, to_local_clock, write_client, write_message};
 use alloc::vec::Vec;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::message::MessageView;
 use bifro_core::ports::RetainedMessage;

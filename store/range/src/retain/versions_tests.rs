@@ -1,10 +1,10 @@
 //! Tables of several nodes that exchange changes in any order.
 
 use super::*;
-use crate::changes::{Change, Changes};
 use crate::limits::{RETAINED_CLEARED_BUDGET_PARTS, RETAINED_CLEARED_FOR, RETAINED_CLEARED_MAX};
 use alloc::collections::BTreeMap;
 use alloc::vec;
+use bifro_core::changes::{Change, Changes, HORIZON_KEY};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::rng::Prng;

@@ -10,12 +10,12 @@ use bifro_core::admin::Reply;
 use bifro_core::delayed::{DelayedOp, DelayedOutcome, ServedSchedules};
 use bifro_core::ids::RangeIdx;
 use bifro_core::ports::{Insertion, PortError};
+use bifro_core::span::{Priority, Span};
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::inbox::InboxEffect;
 use bifro_range::limits::DELAYED_WINDOW_BYTES;
-use bifro_range::span::{Priority, Span};
 use bifro_store::host::Read;
 use litemap::LiteMap;
 

@@ -10,12 +10,12 @@ use crate::dist::{DistService, Requester, Route};
 use crate::mutation::Mutation;
 use crate::ranges::{Machine, inbox_id};
 use bifro_core::admin::FillingSession;
+use bifro_core::changes::Changes;
 use bifro_core::ids::{RangeIdx, RangeKind};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Asker, Completion, DuePublish, InboxAnswer, InsertAnswer, Receiver};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
-use bifro_range::changes::Changes;
 use bifro_range::inbox::{
     Allowance, DelayedTotals, Fetched, InboxEffect, InboxTable, Loader, Retired, SendWindow, Totals, referenced_by,
 };

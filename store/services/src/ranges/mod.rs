@@ -7,10 +7,10 @@ mod set;
 
 pub(crate) use set::RangeSet;
 
+use bifro_core::changes::Changes;
 use bifro_core::ids::{InboxSeq, RangeId, RangeIdx, RangeKind};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::time::Instant;
-use bifro_range::changes::Changes;
 use bifro_store::host::{Gate, Host};
 use std::collections::VecDeque;
 

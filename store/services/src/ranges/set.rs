@@ -2,10 +2,10 @@
 //! the ranges that were borrowed mutably.
 
 use super::{Machine, Range};
+use bifro_core::changes::Changes;
 use bifro_core::ids::RangeIdx;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::time::Instant;
-use bifro_range::changes::Changes;
 use bifro_store::host::Host;
 use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
@@ -144,8 +144,8 @@ impl<M: Machine, const N: usize> IndexMut<usize> for RangeSet<M, N> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bifro_core::changes::Changes;
     use bifro_core::ids::RangeKind;
-    use bifro_range::changes::Changes;
     use std::cell::Cell;
 
     /// A machine whose timeout is its value. Counts how often the timeout is read.

@@ -5,8 +5,8 @@
 use super::Checked;
 use super::rig::{Rig, SHORT, Site, noise};
 use crate::disk::{self, Target};
+use bifro_core::changes::Changes;
 use bifro_core::rng::Prng;
-use bifro_range::changes::Changes;
 use bifro_store::host::StoreConfig;
 use bifro_store::wal::Space;
 use std::time::Duration;

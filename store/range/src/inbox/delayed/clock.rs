@@ -4,7 +4,8 @@
 //! It runs with the monotonic clock. Only the time between two leaders is measured by the wall clock: the record says
 //! how far that was ahead, and what this clock has surely reached.
 
-use crate::record::{Reader, RecordError, Writer};
+use crate::record::{Reader, Writer};
+use bifro_core::changes::RecordError;
 use bifro_core::time::{Calendar, Instant};
 
 /// Leaders take clocks that differ by less for the same. To correct that at each change would add up.

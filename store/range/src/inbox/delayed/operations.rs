@@ -5,13 +5,13 @@
 
 use super::Schedules;
 use super::schedule::{Reading, Schedule};
-use crate::changes::Changes;
 use crate::inbox::effect::InboxEffect;
 use crate::inbox::table::InboxTable;
-use crate::span::Span;
 use alloc::vec::Vec;
+use bifro_core::changes::Changes;
 use bifro_core::delayed::{Delay, DelayedId, DelayedMessage, DelayedOp, DelayedOutcome, DelayedScan, WaitingMessage};
 use bifro_core::ids::RangeIdx;
+use bifro_core::span::Span;
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::{Calendar, Instant};
 use bifro_mqtt::topic::filter_matches;

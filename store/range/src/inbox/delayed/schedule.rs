@@ -9,7 +9,6 @@
 use super::clock::{Clock, StoredClock};
 use super::operations::Operation;
 use super::{DELAYED, DelayedTotals, SCHEDULE, SendWindow};
-use crate::changes::Changes;
 use crate::inbox::accounts::Key;
 use crate::inbox::effect::InboxEffect;
 use crate::inbox::mutation::Mutation;
@@ -18,16 +17,17 @@ use crate::inbox::summaries::key_of;
 use crate::limits::{
     DELAYED_HELD_PAUSE, DELAYED_LARGE_PAUSE, DELAYED_READ_AHEAD, DELAYED_WINDOW, DELAYED_WINDOW_BYTES,
 };
-use crate::record::{Reader, RecordError, Writer, write_delayed};
-use crate::span::Span;
+use crate::record::{Reader, Writer, write_delayed};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::changes::{Changes, RecordError};
 use bifro_core::delayed::{ClockLead, Delay, DelayedId, DelayedMessage};
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::RangeIdx;
 use bifro_core::overflow::QueueLimit;
 use bifro_core::settings::{Quota, Resource};
+use bifro_core::span::Span;
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::{Calendar, Instant, earlier};
 use core::time::Duration;

@@ -2,8 +2,8 @@
 
 use super::{Content, Queue, Queued, Resident, Stage, Stored, seconds};
 use crate::inbox::paged_out::PagedOut;
-use crate::record::RecordError;
 use alloc::collections::BTreeMap;
+use bifro_core::changes::RecordError;
 use bifro_core::ids::InboxSeq;
 use bifro_core::sparse::Empty;
 use bifro_core::time::Instant;

@@ -2,8 +2,8 @@
 
 use super::disk::{self, Page, Records};
 use super::*;
-use crate::changes::{Change, Changes};
 use crate::record::DelayEnvelope;
+use bifro_core::changes::{Change, Changes};
 use bifro_core::delayed::{ClockLead, Delay, DelayedId, DelayedOp, DelayedOutcome, DelayedScan, WaitingMessage};
 use bifro_core::ports::{InternalState, Origin, StoredPublish};
 use bifro_core::time::Calendar;

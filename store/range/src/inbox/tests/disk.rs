@@ -8,8 +8,8 @@ use crate::inbox::queued_record::Envelope;
 use crate::inbox::summaries::{PREFIX, READERS, key_of, key_of_readers};
 use crate::limits::INBOX_FETCH_MESSAGES_MAX;
 use crate::record::{Reader, read_message};
-use crate::span::{Pair, Span};
 use alloc::collections::BTreeMap;
+use bifro_core::span::{Pair, Span};
 use core::ops::Bound;
 
 pub(super) type Records = BTreeMap<Vec<u8>, Vec<u8>>;

@@ -12,10 +12,10 @@ mod wills;
 
 use super::disk::{Page, Records};
 use super::*;
-use crate::changes::{Change, Changes};
-use crate::span::Span;
 use alloc::collections::BTreeMap;
+use bifro_core::changes::{Change, Changes};
 use bifro_core::ports::{FutureWill, InHand, Left, Origin};
+use bifro_core::span::Span;
 use core::num::NonZeroU16;
 use core::time::Duration;
 use proptest::prelude::*;

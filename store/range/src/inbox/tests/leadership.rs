@@ -2,9 +2,9 @@
 
 use super::super::queue::{Queue, Stored};
 use super::*;
-use crate::changes::{Change, Changes};
 use crate::inbox::Grace;
 use crate::limits::{INBOX_PACED_BYTES_MIN, RETIRED_PER_STEP_MAX};
+use bifro_core::changes::{Change, Changes};
 use bifro_core::ports::{InHand, InboxPlaces, Left};
 use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;

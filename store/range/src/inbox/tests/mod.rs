@@ -15,7 +15,6 @@ mod users;
 
 use super::*;
 use crate::key::ReplyTo;
-use crate::span::Priority;
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
 use alloc::format;
@@ -32,6 +31,7 @@ use bifro_core::ports::{
     AttachTerms, Attached, DetachState, DuePublish, InboxAnswer, InboxMessage, OwnerRef, Receiver, SubOptions,
 };
 use bifro_core::settings::{Quota, QuotaLimits, Resource, TenantSettings};
+use bifro_core::span::Priority;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 

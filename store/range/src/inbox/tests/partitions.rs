@@ -5,11 +5,11 @@ mod notes;
 mod room;
 
 use super::*;
-use crate::changes::{Change, Changes};
 use crate::inbox::accounts::Kind;
 use crate::limits::DROPPING_EXCESS_BYTES_MAX;
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
+use bifro_core::changes::{Change, Changes};
 use bifro_core::ports::{Origin, PortError};
 use bifro_core::queue::PartitionOp::{self, Claim, Clear, Close, Commit, Declare, Delete, Next, Prune, Read, Replay};
 use bifro_core::queue::PartitionOutcome::{self, Done, Fenced, Full, Missing};
