@@ -122,6 +122,9 @@ struct Common {
     must_wake: bool,
     events: VecDeque<RangeEvent>,
     last_watch: u32,
+    /// Requests wait for the next turn. Only its time is surely later than theirs, and leases are counted from it.
+    requests: Vec<Asked>,
+    renew_at: Instant,
     /// When the held SUBACKs are checked again.
     release_at: Instant,
     /// The node is about to end, and asks for no more leases.
@@ -146,9 +149,6 @@ enum Asked {
 pub(crate) struct RangeRoutes {
     ranges: Vec<Range>,
     common: Common,
-    /// Requests wait for the next turn. Only its time is surely later than theirs, and leases are counted from it.
-    requests: Vec<Asked>,
-    renew_at: Instant,
 }
 
 impl RangeRoutes {
@@ -176,21 +176,21 @@ impl RangeRoutes {
             must_wake: false,
             events: VecDeque::new(),
             last_watch: 0,
+            requests: Vec::new(),
+            renew_at: Instant::default(),
             release_at: Instant::NEVER,
             is_retiring: false,
         };
-        let ranges = layout.local_ranges().map(range).collect();
-        Self { ranges, common, requests: Vec::new(), renew_at: Instant::default() }
+        Self { ranges: layout.local_ranges().map(range).collect(), common }
     }
 
     pub(super) const fn with<'a>(&'a mut self, cx: &'a mut Context, additions: &'a mut Additions) -> Ranges<'a> {
-        let Self { ranges, common, requests, renew_at } = self;
-        Ranges { ranges, requests, renew_at, env: Env { cx, additions, common } }
+        Ranges { ranges: &mut self.ranges, env: Env { cx, additions, common: &mut self.common } }
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        let due_at = self.renew_at.min(self.common.release_at);
-        (!self.ranges.is_empty()).then(|| if self.requests.is_empty() { due_at } else { Instant::default() })
+        let due_at = self.common.renew_at.min(self.common.release_at);
+        (!self.ranges.is_empty()).then(|| if self.common.requests.is_empty() { due_at } else { Instant::default() })
     }
 
     pub(super) fn pop_event(&mut self) -> Option<RangeEvent> {
@@ -211,8 +211,6 @@ impl RangeRoutes {
 /// [`RangeRoutes`], with the rest of the shard at hand.
 pub(crate) struct Ranges<'a> {
     ranges: &'a mut Vec<Range>,
-    requests: &'a mut Vec<Asked>,
-    renew_at: &'a mut Instant,
     env: Env<'a>,
 }
 
@@ -228,11 +226,11 @@ impl Ranges<'_> {
     /// Answers the requests of the last turn. Returns false if there were none.
     pub(crate) fn begin_turn(&mut self, now: Instant) -> bool {
         self.env.common.now = self.env.common.now.max(now);
-        let has_requests = !self.requests.is_empty();
-        for asked in std::mem::take(self.requests) {
+        let has_requests = !self.env.common.requests.is_empty();
+        for asked in std::mem::take(&mut self.env.common.requests) {
             match asked {
-                Asked::Notes(sender, notes) => notes.into_iter().for_each(|Note { range, body }| {
-                    self.call(RangeIdx(range), |range, env| range.handle_request(env, sender, body));
+                Asked::Notes(sender, notes) => notes.into_iter().for_each(|(range, request)| {
+                    self.call(range, |range, env| range.handle_request(env, sender, request));
                 }),
                 Asked::Renewal(via, arrival, renewal) => self.answer_renewal(via, arrival, &renewal),
             }
@@ -263,10 +261,10 @@ impl Ranges<'_> {
             self.env.common.release_at = Instant::NEVER;
             self.ranges.iter_mut().for_each(|range| range.release(&mut self.env));
         }
-        if *self.renew_at > now {
+        if self.env.common.renew_at > now {
             return;
         }
-        *self.renew_at = next_renewal(now);
+        self.env.common.renew_at = next_renewal(now);
         for idx in self.env.cx.layout.local_ranges() {
             self.call(idx, Range::renew);
         }
@@ -283,12 +281,13 @@ impl Ranges<'_> {
     }
 
     pub(crate) fn handle(&mut self, message: RangeMessage) {
+        let Env { cx, common, .. } = &mut self.env;
         match message {
-            RangeMessage::Requests { sender, notes } => self.requests.push(Asked::Notes(sender, notes)),
-            RangeMessage::Renew { via, arrival, asked } => self.requests.push(Asked::Renewal(via, arrival, asked)),
-            RangeMessage::Renewed { via, answer } => self.env.cx.send_remote(via, None, &Remote::Renewed(answer)),
-            RangeMessage::Replies { peer, notes } => post::send_replies(self.env.cx, peer, notes),
-            RangeMessage::Replicas { range, replicas } => self.env.common.coalition.set(range, replicas),
+            RangeMessage::Requests { sender, notes } => common.requests.push(Asked::Notes(sender, notes)),
+            RangeMessage::Renew { via, arrival, asked } => common.requests.push(Asked::Renewal(via, arrival, asked)),
+            RangeMessage::Renewed { via, answer } => cx.send_remote(via, None, &Remote::Renewed(answer)),
+            RangeMessage::Replies { peer, notes } => cx.send_remote(peer.via(), None, &Remote::RangeReplies(notes)),
+            RangeMessage::Replicas { range, replicas } => common.coalition.set(range, replicas),
             RangeMessage::Leased => {}
         }
     }
@@ -296,12 +295,12 @@ impl Ranges<'_> {
     /// Takes the replies of another node. Returns false if one is invalid.
     pub(crate) fn receive_replies(&mut self, node: NodeIdx, notes: Vec<Note<Reply>>) -> bool {
         let layout = self.env.cx.layout;
-        let is_here = |range| range < layout.ranges && layout.home(RangeIdx(range)) == layout.shard;
-        if !notes.iter().all(|note| is_here(note.range) && note.body.is_valid()) {
+        let is_here = |range: RangeIdx| range.0 < layout.ranges && layout.home(range) == layout.shard;
+        if !notes.iter().all(|(range, reply)| is_here(*range) && reply.is_valid()) {
             return false;
         }
-        for Note { range, body } in notes {
-            self.call(RangeIdx(range), |range, env| range.handle_reply(env, node, body));
+        for (range, reply) in notes {
+            self.call(range, |range, env| range.handle_reply(env, node, reply));
         }
         true
     }

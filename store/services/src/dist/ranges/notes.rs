@@ -4,27 +4,12 @@
 
 use super::coalition::Replicas;
 use crate::wire::is_filter;
+use bifro_core::ids::RangeIdx;
 use bifro_core::wire;
-use bifro_core::wire::{Sink, Source, Wire};
 use bifro_range::dist::{BUCKETS, PackedRoute, records};
 
 /// A request or a reply, with its range.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note<T> {
-    pub(crate) range: u16,
-    pub(crate) body: T,
-}
-
-impl<T: Wire> Wire for Note<T> {
-    fn put(&self, out: &mut impl Sink) {
-        self.range.put(out);
-        self.body.put(out);
-    }
-
-    fn take(from: &mut impl Source) -> Option<Self> {
-        Some(Self { range: u16::take(from)?, body: T::take(from)? })
-    }
-}
+pub(crate) type Note<T> = (RangeIdx, T);
 
 wire!(
     /// Goes over the sender's link.
@@ -164,8 +149,8 @@ mod tests {
             [Reply::Buckets { fetch, buckets: vec![record("a")] }, Reply::Attested { at, term, digests: vec![] }];
         let requests = requests.into_iter().chain(reports.map(|report| Request::Watcher { watch, report }));
         let replies = replies.into_iter().chain(items.map(|item| Reply::Stream { watch, item }));
-        let requests = requests.map(|body| Remote::RangeRequests(vec![Note { range: 9, body }]));
-        let replies = replies.map(|body| Remote::RangeReplies(vec![Note { range: 9, body }]));
+        let requests = requests.map(|body| Remote::RangeRequests(vec![(RangeIdx(9), body)]));
+        let replies = replies.map(|body| Remote::RangeReplies(vec![(RangeIdx(9), body)]));
         check_recorded("range-routes", &Vec::from_iter(requests.chain(replies)));
     }
 

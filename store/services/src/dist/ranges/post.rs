@@ -54,12 +54,12 @@ impl Post {
     pub(super) fn request(&mut self, node: NodeIdx, range: RangeIdx, body: Request) {
         match body {
             Request::Watcher { report: Report::Installed { .. }, .. } => _ = self.installed.insert(range, (node, body)),
-            _ => self.requests.entry((node, body.is_urgent())).or_default().push(Note { range: range.0, body }),
+            _ => self.requests.entry((node, body.is_urgent())).or_default().push((range, body)),
         }
     }
 
     pub(super) fn reply(&mut self, to: Sender, range: RangeIdx, body: Reply) {
-        self.replies.entry((to, body.is_urgent())).or_default().push(Note { range: range.0, body });
+        self.replies.entry((to, body.is_urgent())).or_default().push((range, body));
     }
 
     pub(super) fn renewal(&mut self, node: NodeIdx) -> &mut Renewal {
@@ -71,7 +71,7 @@ impl Post {
             renewal.send(cx, now, node);
         }
         for (range, (node, body)) in std::mem::take(&mut self.installed) {
-            self.requests.entry((node, false)).or_default().push(Note { range: range.0, body });
+            self.requests.entry((node, false)).or_default().push((range, body));
         }
         for ((node, _), notes) in std::mem::take(&mut self.requests) {
             if cx.links.is_up(node) {
@@ -84,18 +84,14 @@ impl Post {
     }
 }
 
-pub(super) fn send_replies(cx: &mut Context, peer: Peer, notes: Vec<Note<Reply>>) {
-    cx.send_remote(peer.via(), None, &Remote::RangeReplies(notes));
-}
-
 /// Splits a peer's requests among the shards of their ranges. Returns false if one names no range.
 pub(crate) fn route_requests(cx: &mut Context, peer: Peer, notes: Vec<Note<Request>>) -> bool {
     let mut by_shard = LiteMap::<ShardId, Vec<_>>::new();
-    for note in notes {
-        if note.range >= cx.layout.ranges {
+    for (range, request) in notes {
+        if range.0 >= cx.layout.ranges {
             return false;
         }
-        by_shard.entry(cx.layout.home(RangeIdx(note.range))).or_default().push(note);
+        by_shard.entry(cx.layout.home(range)).or_default().push((range, request));
     }
     let sender = Sender { peer, arrival: cx.layout.shard };
     by_shard.into_iter().for_each(|(shard, notes)| cx.out.send(shard, RangeMessage::Requests { sender, notes }));
