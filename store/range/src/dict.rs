@@ -313,9 +313,8 @@ impl OwnerTable {
         if let Some(owner) = self.owners.get(&client) {
             self.losses.end(owner.conn);
         }
-        let (key, takeover) = self.takeovers.remove_entry(&client).unzip();
         let mut waiting = VecDeque::new();
-        if let Some((key, takeover)) = key.zip(takeover) {
+        if let Some((key, takeover)) = self.takeovers.remove_entry(&client) {
             self.deadlines.clear(takeover.deadline, key);
             waiting = takeover.waiting;
         }

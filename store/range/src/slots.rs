@@ -117,10 +117,7 @@ impl<T> SlotTable<T> {
     }
 
     pub(crate) fn remove(&mut self, slot: Slot) -> Option<T> {
-        let place = self.places.get_mut(slot.index as usize)?;
-        if place.generation != slot.generation {
-            return None;
-        }
+        let place = self.places.get_mut(slot.index as usize).filter(|place| place.generation == slot.generation)?;
         let occupant = place.occupant.take()?;
         self.free.push(slot.index);
         Some(occupant)

@@ -16,10 +16,35 @@ pub use routes::{FilterRoutes, Peers};
 pub use section::{RouteSection, Routes};
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
+use bifro_core::ids::TenantIdx;
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
-use bifro_core::ports::GroupName;
+use bifro_core::ports::{GroupName, Receiver};
 use bifro_core::wire;
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
+
+/// Memory of a route in its section and at its receiver, without the filter.
+const ROUTE_BYTES: usize = 300;
+/// Copies of the filter that a route keeps in memory.
+const FILTER_COPIES: usize = 4;
+
+/// One receiver of one filter.
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// Whose filter it is.
+    pub tenant: TenantIdx,
+    /// The filter and its group.
+    pub filter: Arc<RouteFilter>,
+    /// Who gets the messages.
+    pub receiver: Receiver,
+}
+
+impl Route {
+    /// The memory that it needs.
+    pub fn bytes(&self) -> u64 {
+        (ROUTE_BYTES + FILTER_COPIES * self.filter.filter.len()) as u64
+    }
+}
 
 wire!(
     /// What a route listens to: a filter without prefix, alone or as a member of a group.

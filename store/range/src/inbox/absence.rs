@@ -68,8 +68,8 @@ impl Inbox {
     /// The client is back, or the session has ended.
     pub(super) fn end_absence(&mut self, accounts: &mut Accounts) {
         let absence = self.activity.get_mut().map_or_default(|activity| core::mem::take(&mut activity.absence));
-        if let Some(changes) = accounts.changes.as_mut().filter(|_| absence.is_recorded) {
-            changes.delete(&key(self.slot));
+        if absence.is_recorded {
+            accounts.delete(&key(self.slot));
         }
     }
 }
@@ -81,8 +81,8 @@ impl InboxTable {
         if let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|inbox| inbox.epoch == epoch) {
             inbox.left_at = left_at;
             inbox.activity.to_mut().absence = Absence { is_recorded: true, is_lost };
-        } else if let Some(changes) = &mut self.accounts.changes {
-            changes.delete(&key(slot));
+        } else {
+            self.accounts.delete(&key(slot));
         }
         Ok(())
     }

@@ -177,8 +177,7 @@ impl Accounts {
     }
 
     pub(super) fn delete_session(&mut self, slot: Slot) {
-        let Some(changes) = &mut self.changes else { return };
-        changes.delete(&key(Kind::Session, Some(slot), &[]));
+        self.delete(&key(Kind::Session, Some(slot), &[]));
     }
 
     pub(super) fn put_subscription(&mut self, slot: Slot, place: u32, subscription: &Subscription, is_owed: bool) {
@@ -191,8 +190,7 @@ impl Accounts {
     }
 
     pub(super) fn delete_subscription(&mut self, slot: Slot, place: u32) {
-        let Some(changes) = &mut self.changes else { return };
-        changes.delete(&key(Kind::Subscription, Some(slot), &place.to_be_bytes()));
+        self.delete(&key(Kind::Subscription, Some(slot), &place.to_be_bytes()));
     }
 
     /// Decides where to store a message that `receivers` sessions are about to queue. Writes a shared record if needed.
@@ -259,8 +257,7 @@ impl Accounts {
     }
 
     pub(super) fn delete_paged_out(&mut self, slot: Slot, seq: InboxSeq, stored: Stored) {
-        let Some(changes) = &mut self.changes else { return };
-        changes.delete(&key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()));
+        self.delete(&key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()));
         self.count_readers(stored, Readers::new(0, -1));
     }
 
@@ -273,8 +270,7 @@ impl Accounts {
     }
 
     pub(super) fn delete_received(&mut self, slot: Slot, packet_id: u16) {
-        let Some(changes) = &mut self.changes else { return };
-        changes.delete(&key(Kind::Received, Some(slot), &packet_id.to_be_bytes()));
+        self.delete(&key(Kind::Received, Some(slot), &packet_id.to_be_bytes()));
     }
 
     pub(super) fn put_given(&mut self, slot: Slot, packet_id: u16, given: Given) {
@@ -283,8 +279,7 @@ impl Accounts {
     }
 
     pub(super) fn delete_given(&mut self, slot: Slot, packet_id: u16, group: u64) {
-        let Some(changes) = &mut self.changes else { return };
-        changes.delete(&key_of_given(slot, packet_id, group));
+        self.delete(&key_of_given(slot, packet_id, group));
     }
 
     /// Whether a publish is stored here, or comes too late.
@@ -348,12 +343,16 @@ impl Accounts {
     pub(super) fn inquire(&mut self, now: Instant, origin: &Origin) -> Vec<u64> {
         let barrier = key_of_origin((origin.inbox.0.0, origin.inbox.1, 0, u64::MAX));
         self.put_empty(&barrier);
-        if let Some(changes) = &mut self.changes {
-            changes.delete(&barrier);
-        }
+        self.delete(&barrier);
         let mut groups = self.origins.inquire(now, origin, |()| true);
         groups.retain(|group| *group != REFUSED);
         groups
+    }
+
+    pub(super) fn delete(&mut self, key: &[u8]) {
+        if let Some(changes) = &mut self.changes {
+            changes.delete(key);
+        }
     }
 
     fn put_empty(&mut self, key: &[u8]) {

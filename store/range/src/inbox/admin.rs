@@ -74,7 +74,7 @@ impl InboxTable {
         effects: &mut Vec<InboxEffect>,
     ) -> SessionOutcome {
         let slot = self.locate_among(key, matches!(op, SessionOp::Erase));
-        let inbox = slot.and_then(|slot| self.inboxes.occupant(slot).ok_or(SessionOutcome::Missing));
+        let inbox = slot.map(|slot| &self.inboxes[slot]);
         let found = inbox.map(|inbox| (inbox, OwnerRef { inbox: inbox.slot, epoch: inbox.epoch }));
         match (op, found) {
             (SessionOp::Create(client, expires_at), _) => self.create(now, &key.tenant, &client, expires_at, effects),
@@ -138,8 +138,8 @@ impl InboxTable {
 
     /// Ends a session, and tells its owner.
     fn evict(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
-        if let Some(Inbox { presence: Presence::Attached(conn, announcement, _), .. }) = self.inboxes.occupant(slot) {
-            effects.push(InboxEffect::Tell(*conn, *announcement, InboxAnswer::Lost));
+        if let Presence::Attached(conn, announcement, _) = self.inboxes[slot].presence {
+            effects.push(InboxEffect::Tell(conn, announcement, InboxAnswer::Lost));
         }
         self.end(now, slot, effects);
     }
@@ -147,7 +147,7 @@ impl InboxTable {
     /// Messages in flight stay, because the client may have their packet identifiers. Those on disk are paged in for
     /// the next step.
     fn clear(&mut self, slot: Slot, below: InboxSeq, effects: &mut Vec<InboxEffect>) -> SessionOutcome {
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return SessionOutcome::Missing };
+        let inbox = &mut self.inboxes[slot];
         let below = below.min(inbox.queue.end());
         let is_waiting = |(_, queued): &(InboxSeq, &Queued)| queued.stage == Stage::Waiting && !queued.held;
         let waiting = inbox.queue.iter().take_while(|(seq, _)| *seq < below).filter(is_waiting);
@@ -174,24 +174,19 @@ impl InboxTable {
         subscriptions: &[Subscription],
         effects: &mut Vec<InboxEffect>,
     ) -> SessionOutcome {
-        let has = |table: &Self, full: &str| {
-            table.inboxes.occupant(owner.inbox).is_some_and(|inbox| inbox.subscriptions.find(full).is_some())
-        };
-        let count = |table: &Self| table.inboxes.occupant(owner.inbox).map_or(0, |inbox| inbox.subscriptions.len());
-        let before = count(self);
+        let has = |table: &Self, full: &str| table.inboxes[owner.inbox].subscriptions.find(full).is_some();
+        let before = self.inboxes[owner.inbox].subscriptions.len();
         let is_complete = subscriptions.iter().all(|(full, options)| {
             // What a restore brings was allowed when it was made.
             if before < tenant.settings.subscriptions_per_session_max as usize || has(self, full) {
-                self.subscribe(to, owner, full, *options, effects);
+                self.subscribe(to, owner, full, *options, false, effects);
             }
             has(self, full)
         });
-        let range = self.range();
-        if let Some(inbox) = self.inboxes.occupant_mut(owner.inbox) {
-            inbox.mark_again(range, effects);
-        }
+        let inbox = &mut self.inboxes[owner.inbox];
+        inbox.mark_again(self.accounts.range, effects);
         match is_complete {
-            true => SessionOutcome::Changed(count(self) - before),
+            true => SessionOutcome::Changed(inbox.subscriptions.len() - before),
             false => SessionOutcome::Refused(PortError::QuotaExceeded),
         }
     }
@@ -213,7 +208,7 @@ impl InboxTable {
             return SessionOutcome::Refused(PortError::QuotaExceeded);
         }
         let slot = self.open(tenant, client, is_apart, false, Presence::Detached { expires_at, will: None });
-        self.inboxes.occupant_mut(slot).expect("it was just opened").left_at = now;
+        self.inboxes[slot].left_at = now;
         self.set_deadline(slot);
         self.put_detached(slot);
         SessionOutcome::Changed(1)
@@ -227,7 +222,7 @@ impl InboxTable {
         messages: Vec<InboxMessage>,
         effects: &mut Vec<InboxEffect>,
     ) -> SessionOutcome {
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return SessionOutcome::Missing };
+        let inbox = &mut self.inboxes[slot];
         // Earlier messages are missing: a client has taken them, or their command was lost.
         let Some(present) = inbox.queue.len().checked_sub(place) else { return SessionOutcome::Connected };
         inbox.write_unwritten(&mut self.accounts, effects);

@@ -8,7 +8,6 @@
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::limits::{CLOCK_STEP_FORGIVEN_MAX, SESSIONS_REDATED_PER_CALL_MAX};
-use bifro_core::ids::Slot;
 use bifro_core::time::{Calendar, Instant};
 
 impl InboxTable {
@@ -26,13 +25,11 @@ impl InboxTable {
         self.schedules.follow(before, calendar);
         let (slots, read_by) = (self.slots(), self.dates_read_by.take().unwrap_or(before));
         for slot in &slots {
-            self.inboxes.occupant_mut(*slot).into_iter().for_each(|inbox| inbox.queue.end_calendar(before));
+            self.inboxes[*slot].queue.end_calendar(before);
         }
-        let has = |slot: &Slot, is_loaded: bool| {
-            self.inboxes.occupant(*slot).is_some_and(|inbox| inbox.has_loaded_dates == is_loaded && inbox.has_dates())
-        };
-        let is_any_loaded = slots.iter().any(|slot| has(slot, true));
-        self.redated = slots.into_iter().filter(|slot| has(slot, false)).collect();
+        let has = |inbox: &Inbox, is_loaded: bool| inbox.has_loaded_dates == is_loaded && inbox.has_dates();
+        let is_any_loaded = self.inboxes.iter().any(|inbox| has(inbox, true));
+        self.redated = slots.into_iter().filter(|slot| has(&self.inboxes[*slot], false)).collect();
         if calendar.gain_over(read_by).is_zero() {
             // Deadlines move away, which cannot wait: some may seem due.
             self.reread_dates(read_by, |_| false);

@@ -1,14 +1,16 @@
 //! The effects of an inbox table.
 
-use crate::dist::RouteFilter;
+use crate::dist::Route;
 use crate::key::ReplyTo;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::client::Client;
 use bifro_core::delayed::DelayedOutcome;
 use bifro_core::event::Event;
-use bifro_core::ids::{ConnRef, TenantIdx};
-use bifro_core::ports::{Attached, DuePublish, InboxAnswer, PortError, Receiver};
+use bifro_core::ids::ConnRef;
+use bifro_core::message::Message;
+use bifro_core::ports::{Attached, DuePublish, InboxAnswer, PortError, StoredPublish};
 use bifro_core::span::{Priority, Span};
 
 /// An effect of an [`InboxTable`](super::InboxTable), to be carried out in order.
@@ -63,43 +65,23 @@ pub enum InboxEffect {
         /// The fetch.
         id: u64,
     },
-    /// Read the chunks of a queue's log in `first..end`, limited by
+    /// Read the chunks of a queue's log in a span, limited by
     /// [`BATCH_CHUNKS_MAX`](crate::limits::BATCH_CHUNKS_MAX) and [`BATCH_BYTES_MAX`](crate::limits::BATCH_BYTES_MAX),
     /// and pass them to [`InboxTable::chunks_read`](super::InboxTable::chunks_read).
     ReadChunks {
         /// The requester.
         to: ReplyTo,
-        /// First key.
-        first: Vec<u8>,
-        /// The exclusive end key.
-        end: Vec<u8>,
+        /// The keys.
+        span: Span,
     },
     /// Add a route, then call [`InboxTable::route_added`](super::InboxTable::route_added).
-    AddRoute {
-        /// Tenant.
-        tenant: TenantIdx,
-        /// Filter and group.
-        route: Arc<RouteFilter>,
-        /// The subscription.
-        receiver: Receiver,
-    },
+    AddRoute(Route),
     /// Remove a route. No answer is expected.
-    RemoveRoute {
-        /// Tenant.
-        tenant: TenantIdx,
-        /// Filter and group.
-        route: Arc<RouteFilter>,
-        /// The subscription.
-        receiver: Receiver,
-    },
+    RemoveRoute(Route),
     /// The client of a group member has connected or disconnected.
     Mark {
-        /// Tenant.
-        tenant: TenantIdx,
-        /// Filter and group.
-        route: Arc<RouteFilter>,
-        /// The subscription.
-        member: Receiver,
+        /// The member's route.
+        route: Route,
         /// Not connected.
         is_away: bool,
     },
@@ -123,4 +105,10 @@ pub enum InboxEffect {
     },
     /// Report an event to operators.
     Event(Event),
+}
+
+impl InboxEffect {
+    pub(super) const fn will(client: Client, will: Arc<Message>, stored: Option<StoredPublish>) -> Self {
+        Self::Publish(DuePublish::Will { client, will, stored })
+    }
 }

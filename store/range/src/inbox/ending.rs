@@ -15,7 +15,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{RangeIdx, Slot};
-use bifro_core::ports::{DuePublish, PortError, Receiver};
+use bifro_core::ports::{PortError, Receiver};
 use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
 use bifro_mqtt::topic::is_shared;
@@ -32,11 +32,7 @@ impl InboxTable {
         inbox.give_up_waiting(&mut self.accounts, effects);
         if let Presence::Detached { will: Some((_, will)), .. } = &inbox.presence {
             // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
-            effects.push(InboxEffect::Publish(DuePublish::Will {
-                client: inbox.client.clone(),
-                will: will.clone(),
-                stored: None,
-            }));
+            effects.push(InboxEffect::will(inbox.client.clone(), will.clone(), None));
         }
         if inbox.subscriptions.iter().any(|(_, subscription)| is_shared(&subscription.full)) {
             self.ended_members.insert(slot);

@@ -4,8 +4,7 @@
 //! leader or process offers it again. A QoS 2 message is marked before its first offer, so that the next one
 //! asks whether a member has it already [MQTT5-4.8.2-5].
 
-use super::accounts::Accounts;
-use super::accounts::is_kept;
+use super::accounts::{Accounts, is_kept};
 use super::effect::InboxEffect;
 use super::queue::{Queued, Resident, Stage};
 use super::session::{Inbox, Presence};

@@ -21,7 +21,7 @@ use super::summaries::{self, MARK, Mark, READERS, SUMMARY, Summary};
 use super::table::InboxTable;
 use super::trailer;
 use super::transfer::read_lookups;
-use crate::dist::RouteFilter;
+use crate::dist::{Route, RouteFilter};
 use crate::record::{Reader, read_client, read_message};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -40,8 +40,9 @@ use core::time::Duration;
 use hashbrown::{HashMap, HashSet};
 
 /// The next step of a load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Step {
+    #[default]
     Sessions,
     Queues,
     SharedMessages,
@@ -49,7 +50,7 @@ enum Step {
 }
 
 /// Builds a table from its records.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Loader {
     table: InboxTable,
     last_generation: u32,
@@ -89,17 +90,7 @@ impl<'a> Key<'a> {
 impl Loader {
     /// Loads into `table`, which must be empty. No leader of a term after `changed_in` has changed the records.
     pub fn new(table: InboxTable, changed_in: u64) -> Self {
-        let (last_generation, queues, sessions, transferred) = Default::default();
-        Self {
-            table,
-            last_generation,
-            changed_in,
-            step: Step::Sessions,
-            has_recounted: false,
-            queues,
-            sessions,
-            transferred,
-        }
+        Self { table, changed_in, ..Self::default() }
     }
 
     /// The keys whose records [`Self::load`] must get next, in order. Empty when [`Self::finish`] is due. Do not call
@@ -173,7 +164,7 @@ impl Loader {
             Kind::Transferred => {
                 let (slot, seq) = (key.slot()?, key.seq()?);
                 let resident = Envelope::read(&mut value)?.with(seq, read_message(&mut value)?);
-                self.table.delete_transferred(&super::accounts::key(kind, Some(slot), &seq.0.to_be_bytes()));
+                self.table.accounts.delete(&super::accounts::key(kind, Some(slot), &seq.0.to_be_bytes()));
                 self.transferred.entry(slot).or_default().push((seq, resident));
             }
             Kind::Received => {
@@ -252,7 +243,7 @@ impl Loader {
         }
         let tenant = tenant(&client.tenant);
         let table = &mut self.table;
-        let publisher = publisher_key(table.seed(), &tenant.name, &client.client_id);
+        let publisher = publisher_key(table.seed, &tenant.name, &client.client_id);
         let is_known = table.index.find(&table.inboxes, tenant.idx, &client.client_id).is_some();
         let (client, is_apart) = match split_id(&client.client_id) {
             Some((client_id, _)) => (Arc::new(client.entered_as(client_id)), true),
@@ -294,7 +285,7 @@ impl Loader {
     }
 
     fn lookups(&mut self, slot: Slot, value: &mut Reader<'_>) -> Result<(), RecordError> {
-        self.table.delete_transferred(&super::accounts::key(Kind::Lookups, Some(slot), &[]));
+        self.table.accounts.delete(&super::accounts::key(Kind::Lookups, Some(slot), &[]));
         match self.table.inboxes.occupant_mut(slot) {
             Some(inbox) => read_lookups(value, inbox.activity.to_mut()),
             // The session has ended during the transfer.
@@ -344,7 +335,8 @@ impl Loader {
             } else {
                 for (subscription, entry) in inbox.subscriptions.iter() {
                     let receiver = Receiver::Inbox { range, inbox: slot, subscription };
-                    effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route: entry.target(), receiver });
+                    let route = Route { tenant: inbox.tenant, filter: entry.target(), receiver };
+                    effects.push(InboxEffect::AddRoute(route));
                 }
             }
             inbox.mark(range, effects);
@@ -391,9 +383,7 @@ impl Inbox {
         // The known ones were sent first. A retained message among them has a higher number than newer messages.
         self.activity.to_mut().in_flight.extend(more);
     }
-}
 
-impl Inbox {
     /// The most messages that can have been pushed: the longest prefix of the window with distinct packet identifiers.
     fn pushed_at_most(&self) -> usize {
         // The window may be that of a new owner already.
@@ -429,11 +419,8 @@ fn read_presence(value: &mut Reader<'_>) -> Result<Presence, RecordError> {
             } else {
                 None
             };
-            Ok(Presence::Expected {
-                until: None,
-                is_silent: false,
-                terms: Box::new(Terms { expiry_s, will, ..Terms::default() }),
-            })
+            let terms = Box::new(Terms { expiry_s, will, ..Terms::default() });
+            Ok(Presence::Expected { until: None, is_silent: false, terms })
         }
         1 => {
             let expires_at = value.maybe_instant()?;

@@ -17,6 +17,7 @@ use bifro_core::blob::Blob;
 use bifro_core::changes::{Changes, RecordError};
 use bifro_core::ids::Slot;
 use bifro_core::queue::{Batch, Entries, LogKind, LogState, Note, PartitionEntry, Position};
+use bifro_core::span::Span;
 use core::ops::Range;
 
 #[derive(Debug)]
@@ -159,9 +160,9 @@ impl Log {
         self.removed == self.first().chunk
     }
 
-    /// The keys of the sealed chunks from a place on: the first, and the exclusive end.
-    pub(super) fn keys(&self, from: Position) -> (Vec<u8>, Vec<u8>) {
-        (self.key(from.chunk).to_vec(), self.key(self.state.tail.chunk).to_vec())
+    /// The keys of the sealed chunks from a place on.
+    pub(super) fn keys(&self, from: Position) -> Span {
+        Span::new(&self.key(from.chunk), &self.key(self.state.tail.chunk))
     }
 
     /// Makes a batch of the records that were read for `from`. If they were deleted meanwhile, the batch is empty

@@ -31,7 +31,7 @@ use bifro_core::queue::{
     EntryId, LogKind, PRESENCE_PREFIX, PartitionEntry, PartitionId, Position, Share, Stake, connector_key,
 };
 use bifro_core::settings::Quota;
-use bifro_core::span::{Priority, Span};
+use bifro_core::span::Priority;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Instant, earlier};
 use smallvec::SmallVec;
@@ -151,11 +151,10 @@ impl Partition {
     ) {
         if self.drops_oldest && self.must_drop_above(self.room(LogKind::Backlog)) && self.trimming_from.is_none() {
             self.backlog.seal(changes);
-            let (from, to) = self.backlog.keys(self.backlog.state.head);
             self.trimming_from = Some(self.backlog.state.head);
             effects.push(InboxEffect::Fetch {
                 id: fetches.begin(slot),
-                span: Span { from, to: Some(to) },
+                span: self.backlog.keys(self.backlog.state.head),
                 priority: Priority::Bulk,
                 window: INBOX_PUSH_WINDOW,
             });
@@ -400,7 +399,7 @@ impl InboxTable {
         let from = partition.trimming_from.take();
         let (state, room) = (partition.backlog.state, partition.room(LogKind::Backlog));
         // The reader or a replay may have moved the head meanwhile.
-        let (first, _) = partition.backlog.keys(state.head);
+        let first = partition.backlog.keys(state.head).from;
         let mut records = records.skip_while(|(key, _)| **key < *first).peekable();
         if partition.must_drop_above(room) && from.is_some_and(|from| from <= state.head) && records.peek().is_some() {
             let batch =

@@ -179,7 +179,7 @@ impl InboxTable {
         let client = named_client(tenant.name.clone(), &id.to_string(), "");
         let slot = self.open(tenant, &client, true, false, Presence::Detached { expires_at: None, will: None });
         self.put_detached(slot);
-        let owner = self.inboxes.occupant(slot).and_then(Owner::of);
+        let owner = Owner::of(&self.inboxes[slot]);
         self.partitions.restore(slot, Partition::new(slot, owner, incarnation));
         slot
     }
@@ -199,13 +199,12 @@ impl InboxTable {
             partition.backlog.kept.set_keep_s(terms.keep_s, self.accounts.calendar.date(now).as_micros());
             partition.trim(slot, changes, &mut self.accounts.fetches, effects);
         }
-        if let Some(inbox) = self.inboxes.occupant_mut(slot) {
-            inbox.subscriptions.number_from(*id.share.subscriptions().start());
-            let owner = OwnerRef { inbox: slot, epoch: inbox.epoch };
-            terms.filters.iter().for_each(|filter| self.subscribe(to, owner, filter, OPTIONS, effects));
-        }
+        let inbox = &mut self.inboxes[slot];
+        inbox.subscriptions.number_from(*id.share.subscriptions().start());
+        let owner = OwnerRef { inbox: slot, epoch: inbox.epoch };
+        terms.filters.iter().for_each(|filter| self.subscribe(to, owner, filter, OPTIONS, false, effects));
         // A new filter may cover an old one, and its route is not in place yet. So a later declaration removes the old.
-        if self.inboxes.occupant(slot).is_some_and(|inbox| inbox.subscriptions.are_all_added()) {
+        if self.inboxes[slot].subscriptions.are_all_added() {
             self.keep_filters(now, to, slot, &terms.filters, effects);
         }
         effects.push(InboxEffect::Answer(to, InboxAnswer::Done(Ok(()))));
@@ -213,7 +212,7 @@ impl InboxTable {
     }
 
     fn keep_filters(&mut self, now: Instant, to: ReplyTo, slot: Slot, kept: &[String], effects: &mut Vec<InboxEffect>) {
-        let Some(epoch) = self.inboxes.occupant(slot).map(|inbox| inbox.epoch) else { return };
+        let epoch = self.inboxes[slot].epoch;
         for filter in self.filters(slot).iter().filter(|filter| !kept.contains(filter)) {
             self.unsubscribe(to, OwnerRef { inbox: slot, epoch }, filter, effects);
             self.partitions.change(now, slot).into_iter().for_each(|partition| _ = partition.journal.set_gap(true));
@@ -239,8 +238,7 @@ impl InboxTable {
             return done(to, nothing(from), effects);
         }
         log.seal(changes);
-        let (first, end) = log.keys(from);
-        effects.push(InboxEffect::ReadChunks { to, first, end });
+        effects.push(InboxEffect::ReadChunks { to, span: log.keys(from) });
         Pending::Chunks(reading)
     }
 

@@ -86,9 +86,8 @@ pub fn referenced_by(fetched: &[u8], value: &[u8], spans: &mut Vec<Span>) {
     let is_queued = fetched.first() == Some(&(Kind::Queued as u8));
     let envelope = || Reader::new(value).and_then(|mut value| Envelope::read(&mut value)).ok();
     if let Some(Envelope { stored: Stored::Shared(number), .. }) = is_queued.then(envelope).flatten() {
-        spans.extend(
-            [key_of_readers(number), key(Kind::Message, None, &number.to_be_bytes())].map(|it| Span::only(&it)),
-        );
+        spans.push(Span::only(&key_of_readers(number)));
+        spans.push(Span::only(&key(Kind::Message, None, &number.to_be_bytes())));
     }
 }
 

@@ -1,6 +1,8 @@
 //! Lists the routes of a range's subscriptions.
 
 use super::table::InboxTable;
+use crate::dist::{Route, RouteFilter};
+use alloc::sync::Arc;
 use bifro_core::ids::TenantIdx;
 use bifro_core::ports::Receiver;
 
@@ -15,6 +17,13 @@ pub struct InboxRoute<'a> {
     pub group: Option<(&'a str, bool)>,
     /// Always [`Receiver::Inbox`].
     pub receiver: Receiver,
+}
+
+impl From<InboxRoute<'_>> for Route {
+    fn from(route: InboxRoute<'_>) -> Self {
+        let filter = Arc::new(RouteFilter::from_parts(route.filter, route.group));
+        Self { tenant: route.tenant, filter, receiver: route.receiver }
+    }
 }
 
 impl InboxTable {

@@ -7,9 +7,10 @@ use super::allowance::Allowance;
 use super::effect::InboxEffect;
 use super::queue::{Queue, Queued, Resident, SharedSources, Stored};
 use super::queued_bytes;
-use super::subscriptions::{Route, Subscription, Subscriptions};
+use super::subscriptions::{RouteState, Subscription, Subscriptions};
 use super::summaries::Summary;
 use super::will::Farewell;
+use crate::dist::Route;
 use crate::limits::INBOX_ALLOWANCE_BYTES_MIN;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -484,8 +485,8 @@ impl Inbox {
         effects: &mut Vec<InboxEffect>,
     ) {
         self.release_subscription(subscription.is_shared());
-        effects.push(InboxEffect::RemoveRoute { tenant: self.tenant, route: subscription.target(), receiver });
-        if let Route::Pending(waiting) = subscription.route {
+        effects.push(InboxEffect::RemoveRoute(Route { tenant: self.tenant, filter: subscription.target(), receiver }));
+        if let RouteState::Pending(waiting) = subscription.route {
             for (to, answer) in *waiting {
                 let result = refusal.map_or(Ok(answer), Err);
                 effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(result)));
@@ -502,8 +503,8 @@ impl Inbox {
         let (tenant, inbox) = (self.tenant, self.slot);
         let shared = self.subscriptions.iter().filter(|(_, entry)| entry.is_shared());
         effects.extend(shared.map(|(subscription, entry)| {
-            let member = Receiver::Inbox { range, inbox, subscription };
-            InboxEffect::Mark { tenant, route: entry.target(), member, is_away }
+            let receiver = Receiver::Inbox { range, inbox, subscription };
+            InboxEffect::Mark { route: Route { tenant, filter: entry.target(), receiver }, is_away }
         }));
     }
 

@@ -18,7 +18,7 @@ const UNINDEXED_MAX: usize = 8;
 pub(super) type Waiting = Vec<(ReplyTo, Subscribed)>;
 
 #[derive(Debug)]
-pub(super) enum Route {
+pub(super) enum RouteState {
     /// The route is being added, and these requests wait for it.
     Pending(Box<Waiting>),
     /// In place: every publish finds it.
@@ -32,14 +32,14 @@ pub(super) struct Subscription {
     /// The parsed form of a shared filter. That of any other would be a mere copy.
     shared: Option<Arc<RouteFilter>>,
     pub(super) options: SubOptions,
-    pub(super) route: Route,
+    pub(super) route: RouteState,
 }
 
 impl Subscription {
     /// A subscription whose route is pending.
     fn new(full: &str, target: Arc<RouteFilter>, options: SubOptions, waiting: Waiting) -> Self {
         let shared = target.group.is_some().then_some(target);
-        Self { full: full.into(), shared, options, route: Route::Pending(Box::new(waiting)) }
+        Self { full: full.into(), shared, options, route: RouteState::Pending(Box::new(waiting)) }
     }
 
     pub(super) fn manner(&self) -> Manner<'_> {
@@ -106,12 +106,12 @@ impl Subscriptions {
     }
 
     pub(super) fn are_all_added(&self) -> bool {
-        self.iter().all(|(_, subscription)| matches!(subscription.route, Route::Added))
+        self.iter().all(|(_, subscription)| matches!(subscription.route, RouteState::Added))
     }
 
     /// No route is pending any more.
     pub(super) fn set_all_added(&mut self) {
-        self.ordered.iter_mut().filter_map(|(_, one)| one.as_mut()).for_each(|one| one.route = Route::Added);
+        self.ordered.iter_mut().filter_map(|(_, one)| one.as_mut()).for_each(|one| one.route = RouteState::Added);
     }
 
     /// The subscription to `full`, if there is one.

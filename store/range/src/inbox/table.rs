@@ -8,11 +8,11 @@ use super::load::PushHistory;
 use super::numbers::reserve_from;
 use super::partition::Partitions;
 use super::session::{Inbox, Presence, Terms};
-use super::subscriptions::{Route, Waiting};
+use super::subscriptions::{RouteState, Waiting};
 use super::transfer::Transfer;
 use super::will::Waiters;
 use crate::deadlines::Deadlines;
-use crate::dist::RouteFilter;
+use crate::dist::{Route, RouteFilter};
 use crate::key::ReplyTo;
 use crate::slots::SlotTable;
 use alloc::boxed::Box;
@@ -26,11 +26,10 @@ use bifro_core::ids::{ConnRef, InboxSeq, RangeIdx, Slot, TenantIdx, publisher_ke
 use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::pace::Pace;
 use bifro_core::ports::{
-    AttachTerms, Attached, ConnectionId, DetachState, DuePublish, InboxAnswer, OwnerRef, PortError, Receiver,
-    SubOptions, Subscribed,
+    AttachTerms, Attached, ConnectionId, DetachState, InboxAnswer, OwnerRef, PortError, Receiver, SubOptions,
+    Subscribed,
 };
-use bifro_core::settings::TenantSettings;
-use bifro_core::settings::{Resource, SessionOwner};
+use bifro_core::settings::{Resource, SessionOwner, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use core::time::Duration;
@@ -45,12 +44,6 @@ pub struct Applicant {
     pub id: Option<ConnectionId>,
     /// A queue wants a presence event if it is lost.
     pub is_reported: bool,
-}
-
-impl From<ConnRef> for Applicant {
-    fn from(conn: ConnRef) -> Self {
-        Self { conn, id: None, is_reported: false }
-    }
 }
 
 /// Sums over all inboxes of a table.
@@ -82,7 +75,7 @@ pub struct Totals {
 #[derive(Debug, Default)]
 pub struct InboxTable {
     range: RangeIdx,
-    seed: u64,
+    pub(super) seed: u64,
     pub(super) inboxes: SlotTable<Inbox>,
     pub(super) index: Index,
     pub(super) deadlines: Deadlines<Slot>,
@@ -139,13 +132,12 @@ impl InboxTable {
         &mut self,
         now: Instant,
         to: ReplyTo,
-        conn: impl Into<Applicant>,
+        conn: Applicant,
         client: &Client,
         tenant: &TenantCtx,
         terms: AttachTerms,
         effects: &mut Vec<InboxEffect>,
     ) {
-        let conn: Applicant = conn.into();
         let (found, is_apart) = self.find(tenant, client);
         let mut will = None;
         if let Some(slot) = found {
@@ -164,9 +156,7 @@ impl InboxTable {
         if !keeps_only_a_will && !tenant.quota.acquire(Resource::TotalPersistentSessions, 1) {
             let detail = "no more persistent sessions: the tenant's quota is used up";
             effects.push(InboxEffect::Event(Event::of(EventKind::OutOfTenantResource, Some(client), detail)));
-            effects.extend(
-                will.map(|(client, will)| InboxEffect::Publish(DuePublish::Will { client, will, stored: None })),
-            );
+            effects.extend(will.map(|(client, will)| InboxEffect::will(client, will, None)));
             effects.push(InboxEffect::Answer(to, InboxAnswer::Attached(Err(PortError::QuotaExceeded))));
             return;
         }
@@ -344,10 +334,8 @@ impl InboxTable {
             // The session was discarded under this connection, and has thereby ended: the will is due [MQTT5-3.1.2-8].
             // But a durable table has counted the owner as lost, and has published it then.
             None => {
-                let (client, will) = (client.clone(), state.will.filter(|_| !self.accounts.is_durable()));
-                effects.extend(
-                    will.map(|(_, will)| InboxEffect::Publish(DuePublish::Will { client, will, stored: None })),
-                );
+                let will = state.will.filter(|_| !self.accounts.is_durable());
+                effects.extend(will.map(|(_, will)| InboxEffect::will(client.clone(), will, None)));
             }
         }
         self.advance_pace(owner.inbox, effects);
@@ -361,19 +349,8 @@ impl InboxTable {
     }
 
     /// Adds a subscription, or replaces the options of an existing one. Answered once the route is in place.
+    /// If the subscription `wants_retained` messages, its record says that they are owed.
     pub fn subscribe(
-        &mut self,
-        to: ReplyTo,
-        owner: OwnerRef,
-        full: &str,
-        options: SubOptions,
-        effects: &mut Vec<InboxEffect>,
-    ) {
-        self.subscribe_with(to, owner, full, options, false, effects);
-    }
-
-    /// As [`Self::subscribe`]. If the subscription `wants_retained` messages, its record says that they are owed.
-    pub fn subscribe_with(
         &mut self,
         to: ReplyTo,
         owner: OwnerRef,
@@ -395,16 +372,16 @@ impl InboxTable {
             let has_changed = core::mem::replace(&mut subscription.options, options) != options;
             let subscribed = Subscribed { existed: true, cut };
             match &mut subscription.route {
-                Route::Added => effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(Ok(subscribed)))),
-                Route::Pending(waiting) => waiting.push((to, subscribed)),
+                RouteState::Added => effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(Ok(subscribed)))),
+                RouteState::Pending(waiting) => waiting.push((to, subscribed)),
             }
             if has_changed || wants_retained {
                 self.put_subscription(owner.inbox, full, wants_retained);
             }
             return;
         }
-        let route = Arc::new(RouteFilter::parse(full));
-        let shared = route.group.is_some();
+        let filter = Arc::new(RouteFilter::parse(full));
+        let shared = filter.group.is_some();
         if is_partition && !shared {
             // A queue is admitted as a whole. A partition without its filter would miss acknowledged messages.
             inbox.quota.recount(Resource::TotalPersistentSubscriptions, 0, 1);
@@ -415,10 +392,10 @@ impl InboxTable {
             effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(Err(PortError::QuotaExceeded))));
             return;
         }
-        match inbox.subscriptions.add(full, route.clone(), options, (to, Subscribed { existed: false, cut })) {
+        match inbox.subscriptions.add(full, filter.clone(), options, (to, Subscribed { existed: false, cut })) {
             Ok(subscription) => {
                 let receiver = Receiver::Inbox { range, inbox: owner.inbox, subscription };
-                effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route, receiver });
+                effects.push(InboxEffect::AddRoute(Route { tenant: inbox.tenant, filter, receiver }));
                 self.put_subscription(owner.inbox, full, wants_retained);
             }
             Err(refusal) => {
@@ -431,7 +408,7 @@ impl InboxTable {
     /// The tenant of a session, if it has this subscription and the route is in place.
     pub fn tenant_if_routed(&self, owner: OwnerRef, full: &str) -> Option<TenantIdx> {
         let inbox = self.inboxes.occupant(owner.inbox)?;
-        matches!(inbox.subscriptions.find(full)?.1.route, Route::Added).then_some(inbox.tenant)
+        matches!(inbox.subscriptions.find(full)?.1.route, RouteState::Added).then_some(inbox.tenant)
     }
 
     /// The answer to [`InboxEffect::AddRoute`]. A refusal ends the subscription.
@@ -448,7 +425,7 @@ impl InboxTable {
         let Some(entry) = inbox.subscriptions.at_mut(subscription) else { return };
         match result {
             Ok(()) => {
-                if let Route::Pending(waiting) = core::mem::replace(&mut entry.route, Route::Added) {
+                if let RouteState::Pending(waiting) = core::mem::replace(&mut entry.route, RouteState::Added) {
                     answer(*waiting, effects);
                 }
             }
@@ -484,10 +461,6 @@ impl InboxTable {
     /// The slots of all sessions, in order.
     pub(super) fn slots(&self) -> Vec<Slot> {
         self.inboxes.iter().map(|inbox| inbox.slot).collect()
-    }
-
-    pub(super) const fn seed(&self) -> u64 {
-        self.seed
     }
 
     /// The range whose sessions the table has.

@@ -90,13 +90,7 @@ impl InboxTable {
 
     /// This leader goes on after all.
     pub fn cancel_transfer(&mut self) {
-        self.transfer.take().unwrap_or_default().written.iter().for_each(|key| self.delete_transferred(key));
-    }
-
-    pub(super) fn delete_transferred(&mut self, key: &[u8]) {
-        if let Some(changes) = &mut self.accounts.changes {
-            changes.delete(key);
-        }
+        self.transfer.take().unwrap_or_default().written.iter().for_each(|key| self.accounts.delete(key));
     }
 }
 

@@ -225,9 +225,7 @@ impl Inbox {
         let (client, stored) = (self.client.clone(), internal(self.next_internal(), self.activity.farewell.is_begun));
         let Presence::Detached { will, .. } = &mut self.presence else { unreachable!("it owes a farewell") };
         if !stored.is_durable {
-            return effects.extend(
-                will.take().map(|(_, will)| InboxEffect::Publish(DuePublish::Will { client, will, stored: None })),
-            );
+            return effects.extend(will.take().map(|(_, will)| InboxEffect::will(client, will, None)));
         }
         let lost_at = self.activity.absence.is_lost.then_some(self.left_at);
         let farewell = &mut self.activity.to_mut().farewell;
@@ -238,11 +236,7 @@ impl Inbox {
             }
             (None, Some((_, will))) => {
                 let stored = StoredPublish { lost_at, ..stored };
-                effects.push(InboxEffect::Publish(DuePublish::Will {
-                    client,
-                    will: will.clone(),
-                    stored: Some(stored),
-                }));
+                effects.push(InboxEffect::will(client, will.clone(), Some(stored)));
             }
             (None, None) => *farewell = Farewell::NONE,
         }

@@ -132,12 +132,8 @@ impl Supervisor {
     pub fn handle_order(&mut self, now: Instant, node: NodeIdx, message: ToWorker) {
         let ToWorker { worker: number, from, share, order } = message;
         let Some(worker) = self.workers.get_mut(&number) else { return };
-        let Worker {
-            conn,
-            terms: JobTerms { ack_timeout, is_paced, keeps_order, .. },
-            offer: Offer { window, .. },
-            ..
-        } = *worker;
+        let (conn, window) = (worker.conn, worker.offer.window);
+        let JobTerms { ack_timeout, is_paced, keeps_order, .. } = worker.terms;
         let source = worker.sources.entry(share).or_insert(Source { node, dispatcher: from, fates: BTreeMap::new() });
         if from < source.dispatcher {
             return;
@@ -332,11 +328,8 @@ impl Supervisor {
         if now < kept_until && worker.sources.values().any(|source| !source.fates.is_empty()) {
             return self.check_by(Some(kept_until));
         }
-        self.effects.push(SupervisorEffect::Announce(
-            worker.tenant,
-            number,
-            FromWorker::Gone(worker.offer.queue.clone()),
-        ));
+        let gone = FromWorker::Gone(worker.offer.queue.clone());
+        self.effects.push(SupervisorEffect::Announce(worker.tenant, number, gone));
         self.workers.remove(&number);
     }
 }

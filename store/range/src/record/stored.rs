@@ -138,18 +138,8 @@ pub(crate) fn read_client(reader: &mut Reader<'_>) -> Result<Client, RecordError
         rules.push(read_rule(reader)?);
     }
     let (tenant, user, client_id) = (tenant.into(), user.into(), client_id.into());
-    let rules = rules.into_boxed_slice();
-    Ok(Arc::new(ClientInfo {
-        tenant,
-        user,
-        client_id,
-        version,
-        transport,
-        peer,
-        rules,
-        expires_at,
-        credentials: Default::default(),
-    }))
+    let (rules, credentials) = (rules.into_boxed_slice(), Default::default());
+    Ok(Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer, rules, expires_at, credentials }))
 }
 
 fn read_rule(reader: &mut Reader<'_>) -> Result<Rule, RecordError> {

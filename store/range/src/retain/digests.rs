@@ -77,10 +77,8 @@ impl RetainTable {
                 let first = if tenant == from.key.tenant { &from.key.name } else { "" };
                 for (message, entry) in of.topics.entries_from(first) {
                     if visit(tenant, message.topic(), entry.version).is_break() {
-                        return Some(Bookmark {
-                            key: TenantKey { tenant, name: message.topic().into() },
-                            forget_at: None,
-                        });
+                        let key = TenantKey { tenant, name: message.topic().into() };
+                        return Some(Bookmark { key, forget_at: None });
                     }
                 }
             }

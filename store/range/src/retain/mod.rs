@@ -194,11 +194,6 @@ pub fn retained_bytes(message: &Message) -> u64 {
 }
 
 impl RetainTable {
-    /// An empty in-memory table.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// An empty table that records its changes for storage.
     pub fn durable() -> Self {
         Self { changes: Some(Changes::new()), ..Self::default() }

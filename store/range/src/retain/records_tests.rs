@@ -213,7 +213,7 @@ fn what_is_no_record_changes_nothing() {
 
 #[test]
 fn a_table_that_is_not_durable_writes_nothing() {
-    let mut driven = Driven { table: RetainTable::new(), ..Driven::new() };
+    let mut driven = Driven { table: RetainTable::default(), ..Driven::new() };
     assert_eq!((driven.set(1, "a", b"x", None), driven.set(2, "a", b"", None)), (0, 0));
 }
 

@@ -50,7 +50,7 @@ impl Driven {
     fn with(settings: TenantSettings, limits: &QuotaLimits) -> Self {
         let quota = Arc::new(Quota::new(limits));
         let tenant = TenantCtx { idx: TenantIdx(0), name: "t".into(), settings, quota };
-        Self { table: RetainTable::new(), tenant, now: at(0) }
+        Self { table: RetainTable::default(), tenant, now: at(0) }
     }
 
     fn set_message(&mut self, message: &Arc<Message>) -> Result<(), PortError> {

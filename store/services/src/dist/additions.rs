@@ -1,6 +1,6 @@
 //! Adds and removes routes. An addition completes when its owner and all other nodes have confirmed it.
 
-use super::{DistMessage, DistService, FromExporter, Route};
+use super::{DistMessage, DistService, FromExporter, key_of, owner_of, remove_here};
 use crate::context::Context;
 use crate::links::{NodeList, Peer};
 use crate::mutation::Mutation;
@@ -8,29 +8,20 @@ use crate::token_of;
 use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::ports::{PortError, Receiver, Via};
+use bifro_range::dist::Route;
 use slab::Slab;
 
 /// The party that waits for a route to be added.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Requester {
+    /// The driver of this shard.
     Driver(ReqId),
     /// An inbox of this shard.
-    Inbox {
-        range: RangeIdx,
-        inbox: Slot,
-        subscription: u32,
-    },
+    Inbox { range: RangeIdx, inbox: Slot, subscription: u32 },
     /// A step of the copy of a range's routes.
-    Copy {
-        range: RangeIdx,
-        step: u32,
-    },
+    Copy { range: RangeIdx, step: u32 },
     /// A shard of another node, over its link of this generation.
-    Peer {
-        peer: Peer,
-        generation: u32,
-        token: Option<u32>,
-    },
+    Peer { peer: Peer, generation: u32, token: Option<u32> },
 }
 
 /// A completed addition, which the caller must pass on to the requester.
@@ -65,7 +56,7 @@ impl Additions {
     pub(super) fn begin(&mut self, cx: &mut Context, requester: Requester, route: Route) -> &mut Addition {
         let token = self.next_token();
         let is_admitted = matches!(requester, Requester::Copy { .. });
-        cx.out.send(route.owner(&cx.layout), DistMessage::AddRoute { token, route: route.clone(), is_admitted });
+        cx.out.send(owner_of(&cx.layout, &route), DistMessage::AddRoute { token, route: route.clone(), is_admitted });
         let addition = Addition { requester, route, awaited_nodes: NodeList::new(), result: None };
         self.0.vacant_entry().insert(addition)
     }
@@ -108,7 +99,7 @@ impl DistService {
 
     /// Removes a route of this node, here and on the other nodes.
     pub(crate) fn remove_route(&mut self, cx: &mut Context, route: &Route) {
-        route.remove_here(cx);
+        remove_here(cx, route.clone());
         self.change_range(cx, route, false);
         self.exports.remove(cx, route);
     }
@@ -134,7 +125,7 @@ impl DistService {
         let mut removed = Vec::new();
         for token in self.waiting_for(&[node]) {
             let route = &self.additions.0[token as usize].route;
-            if self.exports.contains(cx, &route.key()) {
+            if self.exports.contains(cx, &key_of(route)) {
                 let message =
                     Remote::FromExporter(FromExporter::Add { token: Some(token), route: route.filter.clone(), nth: 0 });
                 cx.send_remote(Via::To(node), Some(route.tenant), &message);

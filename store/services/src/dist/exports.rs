@@ -4,14 +4,12 @@
 //! Members are only numbered, so the highest number is removed when any member leaves.
 
 use super::buckets::{Digest, Hashed, has_groups};
-use super::{FromExporter, Route, RouteKey, sort_for_replay};
+use super::{FromExporter, RouteKey, key_of, sort_for_replay};
 use crate::context::Context;
 use crate::wire::Remote;
-use bifro_core::ids::NodeIdx;
-use bifro_core::ids::keyed_hash;
-use bifro_core::ports::Lane;
-use bifro_core::ports::{Receiver, Via};
-use bifro_range::dist::RouteFilter;
+use bifro_core::ids::{NodeIdx, keyed_hash};
+use bifro_core::ports::{Lane, Receiver, Via};
+use bifro_range::dist::{Route, RouteFilter};
 use hashbrown::{HashMap, HashSet};
 use litemap::LiteMap;
 
@@ -39,7 +37,7 @@ impl Exports {
 
     /// Sends a route to all linked nodes. A known filter is sent again, because it may not be confirmed yet.
     pub(super) fn add(&mut self, cx: &mut Context, token: u32, route: &Route) {
-        let key = route.key();
+        let key = key_of(route);
         let hashed = Hashed::new(cx, self.seed, &key);
         let bucket = self.buckets.entry(hashed.bucket).or_default();
         let receivers = bucket.receivers.entry(key).or_default();
@@ -54,7 +52,7 @@ impl Exports {
     }
 
     pub(super) fn remove(&mut self, cx: &mut Context, route: &Route) {
-        let key = route.key();
+        let key = key_of(route);
         let hashed = Hashed::new(cx, self.seed, &key);
         let Some(bucket) = self.buckets.get_mut(&hashed.bucket) else { return };
         let Some(receivers) = bucket.receivers.get_mut(&key) else { return };
@@ -68,11 +66,8 @@ impl Exports {
         if left == 0 || route.filter.group.is_some() {
             let nth = nth(&route.filter, left);
             bucket.digest.remove(hashed, nth);
-            cx.send_to_nodes(
-                &cx.links.up(),
-                route.tenant,
-                &Remote::FromExporter(FromExporter::Remove { route: route.filter.clone(), nth }),
-            );
+            let message = Remote::FromExporter(FromExporter::Remove { route: route.filter.clone(), nth });
+            cx.send_to_nodes(&cx.links.up(), route.tenant, &message);
         }
         if bucket.receivers.is_empty() {
             self.buckets.remove(&hashed.bucket);
@@ -88,11 +83,8 @@ impl Exports {
     /// Must precede all routes on a new link.
     pub(crate) fn send_digests(&self, cx: &mut Context, node: NodeIdx) {
         let digests = self.buckets.iter().map(|(&number, bucket)| (number, bucket.digest)).collect();
-        cx.send_remote(
-            Via::To(node),
-            None,
-            &Remote::FromExporter(FromExporter::RouteDigests { seed: self.seed, digests }),
-        );
+        let message = Remote::FromExporter(FromExporter::RouteDigests { seed: self.seed, digests });
+        cx.send_remote(Via::To(node), None, &message);
     }
 
     /// Answers [`FetchRoutes`](super::FromImporter::FetchRoutes). Publishers wait only for the members of groups.
@@ -107,12 +99,8 @@ impl Exports {
                 bytes += route.filter.len() + route.group.as_ref().map_or(0, |group| group.name.len());
                 routes.push((route.clone(), nth));
             }
-            cx.send_remote_in(
-                lane,
-                Via::To(node),
-                Some(tenant),
-                &Remote::FromExporter(FromExporter::Routes { routes }),
-            );
+            let message = Remote::FromExporter(FromExporter::Routes { routes });
+            cx.send_remote_in(lane, Via::To(node), Some(tenant), &message);
         }
         cx.send_remote_in(lane, Via::To(node), None, &Remote::FromExporter(FromExporter::RoutesSynced));
     }

@@ -14,7 +14,7 @@
 //! costs a needless frame, or a retry for a shared group that has no other member.
 
 use super::buckets::{BUCKETS, Digest, Hashed, has_groups};
-use super::{FromImporter, Route, RouteKey, sort_for_replay};
+use super::{FromImporter, RouteKey, remove_here, sort_for_replay};
 use crate::context::Context;
 use crate::leases::{Leases, SyncState};
 use crate::links::Peer;
@@ -23,6 +23,7 @@ use crate::wire::Remote;
 use bifro_core::ids::NodeIdx;
 use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
+use bifro_range::dist::Route;
 use hashbrown::HashMap;
 use litemap::LiteMap;
 use std::collections::{HashSet, VecDeque};
@@ -183,7 +184,7 @@ impl Imports {
         let hashed = Hashed::new(cx, imported.seed, &route.0);
         imported.mark_current(hashed, &route);
         if imported.remove(hashed, &route) {
-            route_of(peer, route).remove_here(cx);
+            remove_here(cx, route_of(peer, route));
         }
     }
 
@@ -227,11 +228,8 @@ impl Imports {
             if *adding < STEP && next.is_some_and(|bucket| has_groups(bucket) || progress.reached.is_some()) {
                 let buckets = progress.next_fetch();
                 progress.fetches_to = buckets.last().copied();
-                cx.send_remote(
-                    peer.via(),
-                    None,
-                    &Remote::FromImporter(FromImporter::FetchRoutes { buckets, was_complete: *was_complete }),
-                );
+                let fetch = FromImporter::FetchRoutes { buckets, was_complete: *was_complete };
+                cx.send_remote(peer.via(), None, &Remote::FromImporter(fetch));
             }
         }
         if let Some(state) = progress.reached {
@@ -262,7 +260,7 @@ impl Imports {
             let is_gone = |route: &_| self.peers.get(&peer).is_none_or(|imported| !imported.contains(cx, route));
             let mut routes = Vec::from_iter(dropped.into_iter().filter(is_gone));
             sort_for_replay(cx, &mut routes, |(key, nth)| (key, *nth));
-            routes.into_iter().for_each(|route| route_of(peer, route).remove_here(cx));
+            routes.into_iter().for_each(|route| remove_here(cx, route_of(peer, route)));
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Messages about routes: to and from the shard that owns a route, and between nodes.
 
-use super::{Digest, Route};
+use super::Digest;
 use crate::absences::Report;
 use bifro_core::ports::PortError;
 use bifro_core::wire;
-use bifro_range::dist::RouteFilter;
+use bifro_range::dist::{Route, RouteFilter};
 use std::sync::Arc;
 
 /// A message between the dist services of two shards.

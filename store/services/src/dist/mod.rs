@@ -32,21 +32,14 @@ use super::context::{Context, Layout};
 use super::leases::Grants;
 use additions::Additions;
 use bifro_core::ids::{ShardId, TenantIdx};
-use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
 use bifro_mqtt::topic::Root;
-use bifro_range::dist::RouteFilter;
-use bifro_range::inbox::InboxRoute;
+use bifro_range::dist::{Route, RouteFilter};
 use exports::Exports;
 use imports::Imports;
 use ranges::Ranges;
 use std::sync::Arc;
 use table::RouteTable;
-
-/// Memory of a route in its section and at its receiver, without the filter.
-const ROUTE_BYTES: usize = 300;
-/// Copies of the filter that a route keeps in memory.
-const FILTER_COPIES: usize = 4;
 
 /// A tenant's filter, with its group if it has one.
 pub(crate) type RouteKey = (TenantIdx, Arc<RouteFilter>);
@@ -61,44 +54,23 @@ fn sort_for_replay<T>(cx: &Context, routes: &mut [T], key: impl Fn(&T) -> (&Rout
     }
 }
 
-/// One receiver of one filter.
-#[derive(Clone, Debug)]
-pub struct Route {
-    pub(crate) tenant: TenantIdx,
-    pub(crate) filter: Arc<RouteFilter>,
-    pub(crate) receiver: Receiver,
+/// Removes a route from the table of this node. Other nodes keep it.
+fn remove_here(cx: &mut Context, route: Route) {
+    cx.out.send(owner_of(&cx.layout, &route), DistMessage::RemoveRoute(route));
 }
 
-impl From<InboxRoute<'_>> for Route {
-    fn from(route: InboxRoute<'_>) -> Self {
-        let filter = Arc::new(RouteFilter::from_parts(route.filter, route.group));
-        Self { tenant: route.tenant, filter, receiver: route.receiver }
-    }
+/// Tells the table whether the client of a group member is disconnected.
+pub(crate) fn mark(cx: &mut Context, route: Route, is_away: bool) {
+    cx.out.send(owner_of(&cx.layout, &route), DistMessage::Mark { route, is_away });
 }
 
-impl Route {
-    /// Removes the route from the table of this node. Other nodes keep it.
-    pub(crate) fn remove_here(&self, cx: &mut Context) {
-        cx.out.send(self.owner(&cx.layout), DistMessage::RemoveRoute(self.clone()));
-    }
+/// The shard whose section has a route.
+fn owner_of(layout: &Layout, route: &Route) -> ShardId {
+    layout.owner_of(Root::new(layout.seed, route.tenant).prefix_of(&route.filter.filter))
+}
 
-    /// Tells the table whether the client of this group member is disconnected.
-    pub(crate) fn mark(&self, cx: &mut Context, is_away: bool) {
-        cx.out.send(self.owner(&cx.layout), DistMessage::Mark { route: self.clone(), is_away });
-    }
-
-    /// The shard whose section has the route.
-    fn owner(&self, layout: &Layout) -> ShardId {
-        layout.owner_of(Root::new(layout.seed, self.tenant).prefix_of(&self.filter.filter))
-    }
-
-    fn key(&self) -> RouteKey {
-        (self.tenant, self.filter.clone())
-    }
-
-    fn bytes(&self) -> u64 {
-        (ROUTE_BYTES + FILTER_COPIES * self.filter.filter.len()) as u64
-    }
+fn key_of(route: &Route) -> RouteKey {
+    (route.tenant, route.filter.clone())
 }
 
 /// One shard's part of dist.

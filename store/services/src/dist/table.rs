@@ -14,7 +14,6 @@
 //!
 //! So once any search has found a route, no later one misses it, and a subscriber sees no gap.
 
-use super::Route;
 use crate::context::{Context, Layout};
 use arc_swap::ArcSwap;
 use bifro_core::delayed::ENVELOPE_PREFIX;
@@ -22,8 +21,7 @@ use bifro_core::ids::TenantIdx;
 use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
 use bifro_core::ports::{Matches, PortError};
 use bifro_mqtt::topic::{Root, Search, Shapes};
-use bifro_range::dist::Peers;
-use bifro_range::dist::{MatchCache, RouteSection, Routes};
+use bifro_range::dist::{MatchCache, Peers, Route, RouteSection, Routes};
 use smallvec::SmallVec;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -113,9 +111,8 @@ impl RouteTable {
     #[inline(never)]
     fn search(&mut self, cx: &Context, tenant: TenantIdx, topic: &str, stamp: u64, work: &mut usize) -> Rc<Matches> {
         if let Some(target) = topic.strip_prefix(ENVELOPE_PREFIX) {
-            return Rc::new(
-                cx.tenants.get(tenant).map_or_default(|it| Matches::of_schedule(cx.layout.range_of(it, target))),
-            );
+            let range = cx.tenants.get(tenant).map(|tenant| cx.layout.range_of(tenant, target));
+            return Rc::new(range.map_or_default(Matches::of_schedule));
         }
         let search = Search::new(Root::new(cx.layout.seed, tenant), topic, self.cells.shapes(tenant));
         let owners = search.prefixes().map(|prefix| cx.layout.owner_of(prefix));

@@ -40,7 +40,7 @@ pub(super) fn execute(
             effects.push(InboxEffect::Answer(to, InboxAnswer::Subscribed(Err(PortError::QuotaExceeded))));
         }
         InboxRequest::Subscribe { owner, filter, options, wants_retained } => {
-            table.subscribe_with(to, owner, &filter, options, wants_retained, effects);
+            table.subscribe(to, owner, &filter, options, wants_retained, effects);
         }
         InboxRequest::Unsubscribe { owner, filter } => table.unsubscribe(to, owner, &filter, effects),
         InboxRequest::Commit { owner, done } => {

@@ -63,8 +63,8 @@ impl Operations {
 }
 
 /// Reads chunks for the operation of `to`.
-pub(super) fn read_chunks(cx: &mut Context, range: RangeIdx, to: ReplyTo, first: Vec<u8>, end: Vec<u8>) {
-    let (token, span) = (u64::from(PARTITION) << 32 | to.req.0, Span { from: first, to: Some(end) });
+pub(super) fn read_chunks(cx: &mut Context, range: RangeIdx, to: ReplyTo, span: Span) {
+    let token = u64::from(PARTITION) << 32 | to.req.0;
     if let Some(host) = &mut cx.host {
         host.read(inbox_id(range), Read::new(token, vec![span], (BATCH_CHUNKS_MAX, BATCH_BYTES_MAX)));
     }

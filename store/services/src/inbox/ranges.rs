@@ -6,7 +6,7 @@ use super::insertion::{refuse_unled, send_caught_up, send_inserted};
 use super::partitions::{PARTITION, read_chunks};
 use super::{Caller, Envelope, InboxService};
 use crate::context::Context;
-use crate::dist::{DistService, Requester, Route};
+use crate::dist::{DistService, Requester, mark};
 use crate::mutation::Mutation;
 use crate::ranges::{Machine, inbox_id};
 use bifro_core::admin::FillingSession;
@@ -16,6 +16,7 @@ use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Asker, Completion, DuePublish, InboxAnswer, InsertAnswer, Receiver};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
+use bifro_range::dist::Route;
 use bifro_range::inbox::{
     Allowance, DelayedTotals, Fetched, InboxEffect, InboxTable, Loader, Retired, SendWindow, Totals, referenced_by,
 };
@@ -181,15 +182,13 @@ impl InboxService {
             match effect {
                 InboxEffect::Inserted { to, .. } => refuse_unled(cx, to),
                 InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
-                InboxEffect::RemoveRoute { tenant, route: filter, receiver } => {
-                    routes.push(Route { tenant, filter, receiver });
-                }
+                InboxEffect::RemoveRoute(route) => routes.push(route),
                 _ => {}
             }
         }
         self.fanouts.abandon(range).into_iter().for_each(|to| refuse_unled(cx, to));
         // Only the leader learns when a member of a group returns.
-        routes.iter().filter(|route| route.filter.group.is_some()).for_each(|route| route.mark(cx, false));
+        routes.into_iter().filter(|route| route.filter.group.is_some()).for_each(|route| mark(cx, route, false));
     }
 
     /// Has the timer free a table, one step in a turn.
@@ -394,17 +393,13 @@ impl InboxService {
                 self.fetch_paced(cx, range, read);
             }
             InboxEffect::PagePushed { id } => cx.out.send_to_range(range, Envelope::PagePushed((range, id))),
-            InboxEffect::ReadChunks { to, first, end } => read_chunks(cx, range, to, first, end),
-            InboxEffect::AddRoute { tenant, route: filter, receiver } => {
+            InboxEffect::ReadChunks { to, span } => read_chunks(cx, range, to, span),
+            InboxEffect::AddRoute(route @ Route { receiver, .. }) => {
                 let Receiver::Inbox { inbox, subscription, .. } = receiver else { unreachable!("a table has inboxes") };
-                dist.add_route(cx, Requester::Inbox { range, inbox, subscription }, Route { tenant, filter, receiver });
+                dist.add_route(cx, Requester::Inbox { range, inbox, subscription }, route);
             }
-            InboxEffect::RemoveRoute { tenant, route: filter, receiver } => {
-                dist.remove_route(cx, &Route { tenant, filter, receiver });
-            }
-            InboxEffect::Mark { tenant, route: filter, member, is_away } => {
-                Route { tenant, filter, receiver: member }.mark(cx, is_away);
-            }
+            InboxEffect::RemoveRoute(route) => dist.remove_route(cx, &route),
+            InboxEffect::Mark { route, is_away } => mark(cx, route, is_away),
             InboxEffect::ReadDelayed { schedule, spans, limit } => delayed::read(cx, range, schedule, spans, limit),
             InboxEffect::DelayedDone { token, outcome } => self.delayed.answer(token, outcome),
             InboxEffect::Publish(publish) => {

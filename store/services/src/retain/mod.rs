@@ -101,7 +101,7 @@ pub(crate) struct RetainService {
 impl RetainService {
     pub(crate) fn new(layout: &Layout, summaries: Summaries) -> Self {
         Self {
-            ranges: RangeSet::new(layout.local_ranges().map(|range| (range, RetainTable::new())), ranges::figures),
+            ranges: RangeSet::new(layout.local_ranges().map(|range| (range, RetainTable::default())), ranges::figures),
             branches: Branches::new(layout.seed, summaries.of(layout.shard).clone()),
             summaries,
             budget: SearchBudget::default(),

@@ -1,7 +1,7 @@
 //! The four ports. Each call goes to its service, and then the shard handles the resulting local messages.
 
 use crate::RangeServices;
-use crate::dist::{Requester, Route};
+use crate::dist::Requester;
 use crate::links::Peer;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
@@ -13,7 +13,7 @@ use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
-use bifro_range::dist::RouteFilter;
+use bifro_range::dist::{Route, RouteFilter};
 use bifro_range::inbox::InboxEffect;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -46,7 +46,7 @@ impl RetainNode {
 }
 
 pub(super) fn run(site: &Site<'_>, rng: &mut Prng) -> Checked {
-    let (mut peer, publisher) = (RetainNode::new(RetainTable::new(), NodeId(2)), client(0));
+    let (mut peer, publisher) = (RetainNode::new(RetainTable::default(), NodeId(2)), client(0));
     let (mut now, mut newest) = (Instant::default(), BTreeMap::new());
     for start in 0..STARTS {
         let mut rig = Rig::start(site, site.shared.life.config(), 1)?;

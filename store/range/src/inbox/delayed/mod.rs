@@ -283,11 +283,8 @@ impl InboxTable {
             {
                 let stored = internal(InternalKind::Delayed(id), id <= schedule.inherited);
                 let expiry_at = delayed.lifetime.map(|lifetime| schedule.expiry_at(id, lifetime));
-                effects.push(InboxEffect::Publish(DuePublish::Delayed(Box::new(DueMessage {
-                    delayed,
-                    expiry_at,
-                    stored,
-                }))));
+                let due = Box::new(DueMessage { delayed, expiry_at, stored });
+                effects.push(InboxEffect::Publish(DuePublish::Delayed(due)));
                 self.schedules.changed.insert(index);
             }
             effects.extend(schedule.note_hold(now, window).map(InboxEffect::Event));

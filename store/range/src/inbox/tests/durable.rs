@@ -120,11 +120,11 @@ impl Kept {
         let (mut more, mut fetches) = (vec![], vec![]);
         for effect in effects {
             match effect {
-                InboxEffect::AddRoute { receiver: Receiver::Inbox { inbox, subscription, .. }, .. } => {
+                InboxEffect::AddRoute(Route { receiver: Receiver::Inbox { inbox, subscription, .. }, .. }) => {
                     self.places.push((inbox, subscription));
                     self.table.route_added(inbox, subscription, Ok(()), &mut more);
                 }
-                InboxEffect::RemoveRoute { receiver: Receiver::Inbox { inbox, subscription, .. }, .. } => {
+                InboxEffect::RemoveRoute(Route { receiver: Receiver::Inbox { inbox, subscription, .. }, .. }) => {
                     self.places.retain(|&place| place != (inbox, subscription));
                 }
                 InboxEffect::Tell(conn, _, InboxAnswer::Push(messages)) => {
@@ -190,7 +190,15 @@ impl Kept {
         self.pushed.remove(&name(who));
         let to = ReplyTo { node: NodeIdx::HERE, shard: ShardId(1), announcement: 0, req: ReqId(who.into()) };
         self.run(|kept, effects| {
-            kept.table.attach(kept.now, to, conn(who), &client(&name(who)), &kept.tenant.clone(), terms, effects);
+            kept.table.attach(
+                kept.now,
+                to,
+                applicant(conn(who)),
+                &client(&name(who)),
+                &kept.tenant.clone(),
+                terms,
+                effects,
+            );
         })
     }
 
@@ -200,7 +208,7 @@ impl Kept {
 
     pub(super) fn subscribe(&mut self, who: u32, full: &str, options: SubOptions) -> Vec<String> {
         let Some(owner) = self.owner(who) else { return vec![] };
-        self.run(|kept, effects| kept.table.subscribe(TO, owner, full, options, effects))
+        self.run(|kept, effects| kept.table.subscribe(TO, owner, full, options, false, effects))
     }
 
     pub(super) fn insert(&mut self, payload: &str, qos: QoS, origin: Option<Origin>) -> Vec<String> {
@@ -348,7 +356,7 @@ fn what_was_pushed_when_the_process_ended_comes_back_in_flight_under_its_identif
     let mut attached = None;
     let mut effects = vec![];
     let terms = AttachTerms::default();
-    kept.table.attach(kept.now, TO, conn(1), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
+    kept.table.attach(kept.now, TO, applicant(conn(1)), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
     for effect in effects {
         match effect {
             InboxEffect::Resume { attached: found, .. } => attached = Some(found),

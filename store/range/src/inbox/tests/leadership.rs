@@ -26,12 +26,12 @@ impl Led {
         let (mut table, tenant) = (InboxTable::durable(RangeIdx(0), SEED), tenant());
         let mut effects = vec![];
         let terms = AttachTerms { clean_start: false, expiry_s: 100, will: None };
-        table.attach(at(1), TO, conn, &client("c"), &tenant, terms, &mut effects);
+        table.attach(at(1), TO, applicant(conn), &client("c"), &tenant, terms, &mut effects);
         let Some(InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached)))) = effects.pop() else {
             panic!("{effects:?}")
         };
         let owner = OwnerRef { inbox: attached.inbox.expect("durable").1, epoch: attached.epoch };
-        table.subscribe(TO, owner, "a/#", QOS1, &mut effects);
+        table.subscribe(TO, owner, "a/#", QOS1, false, &mut effects);
         table.route_added(owner.inbox, 0, Ok(()), &mut effects);
         let places: InboxPlaces = [(owner.inbox, 0)].into();
         for payload in ["1", "2"] {
@@ -66,7 +66,7 @@ fn a_session_whose_owner_is_lost_goes_on_as_after_a_broken_connection() {
     led.run(|led, effects| led.table.detach(at(9), TO, owner, &client("c"), state, effects));
     let tenant = led.tenant.clone();
     let effects = led.run(|led, effects| {
-        led.table.attach(at(90), TO, of_node(4), &client("c"), &tenant, AttachTerms::default(), effects);
+        led.table.attach(at(90), TO, applicant(of_node(4)), &client("c"), &tenant, AttachTerms::default(), effects);
     });
     let Some(InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached)))) = effects.first() else {
         panic!("{effects:?}")
@@ -178,7 +178,7 @@ fn a_subscription_waits_for_pushes_that_may_be_lost_with_their_link() {
         let mut led = Led::by(of_node(3));
         let (owner, to) = (led.owner, ReplyTo { announcement, ..TO });
         led.run(|led, effects| led.table.lose_owners(at(3), |_| is_lost, effects));
-        let effects = led.run(|led, effects| led.table.subscribe(to, owner, "a/#", QOS1, effects));
+        let effects = led.run(|led, effects| led.table.subscribe(to, owner, "a/#", QOS1, false, effects));
         let [InboxEffect::Answer(_, InboxAnswer::Subscribed(Ok(answer)))] = &*effects else { panic!("{effects:?}") };
         assert_eq!(answer.cut.map(|cut| (cut.seq, cut.has_backlog)), Some((InboxSeq(2), has_backlog)));
     }
@@ -230,7 +230,7 @@ fn what_waits_behind_messages_that_are_being_fetched_was_not_in_flight() {
     let attach = |led: &mut Led| {
         let terms = AttachTerms { clean_start: false, expiry_s: 100, will: None };
         led.run(|led, effects| {
-            led.table.attach(at(4), TO, of_node(3), &client("c"), &tenant, terms, effects);
+            led.table.attach(at(4), TO, applicant(of_node(3)), &client("c"), &tenant, terms, effects);
         })
     };
     led.run(|led, effects| {
@@ -271,7 +271,7 @@ fn a_connection_that_another_has_taken_over_from_is_refused() {
     led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects));
     let tenant = led.tenant.clone();
     led.run(|led, effects| {
-        led.table.attach(at(4), TO, of_node(4), &client("c"), &tenant, AttachTerms::default(), effects);
+        led.table.attach(at(4), TO, applicant(of_node(4)), &client("c"), &tenant, AttachTerms::default(), effects);
     });
     let (owner, in_hand) = (led.owner, InHand::default());
     let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(3), 0), owner, &in_hand, effects));

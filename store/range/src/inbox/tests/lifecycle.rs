@@ -151,7 +151,7 @@ fn an_owner_of_an_older_epoch_changes_nothing() {
     assert_eq!(inbox.attach(2, &c, false), ["lost 1", "attached present=true", "push 2 0:m"]);
     let lines = inbox.run(|this, effects| {
         _ = this.table.commit(this.now, &AckWait::default(), old, &[InboxSeq(0)], effects);
-        this.table.subscribe(TO, old, "x", QOS1, effects);
+        this.table.subscribe(TO, old, "x", QOS1, false, effects);
         this.table.unsubscribe(TO, old, "a/b", effects);
         this.table.detach(this.now, TO, old, &c, with_will(0, 0), effects);
     });

@@ -14,6 +14,7 @@ mod subscribing;
 mod users;
 
 use super::*;
+use crate::dist::Route;
 use crate::key::ReplyTo;
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
@@ -50,6 +51,10 @@ const QOS2: SubOptions = SubOptions { qos: QoS::ExactlyOnce, ..QOS0 };
 
 fn at(secs: u64) -> Instant {
     Instant::from_micros(secs * 1_000_000)
+}
+
+fn applicant(conn: ConnRef) -> Applicant {
+    Applicant { conn, id: None, is_reported: false }
 }
 
 fn conn(index: u32) -> ConnRef {
@@ -115,9 +120,9 @@ fn line(effect: &InboxEffect) -> String {
         InboxEffect::Tell(_, _, InboxAnswer::Backlog { begins_at }) => format!("backlog from {}", begins_at.0),
         InboxEffect::ReadChunks { .. } => "read chunks".into(),
         InboxEffect::Tell(conn, _, InboxAnswer::Lost) => format!("lost {}", conn.slot.index),
-        InboxEffect::AddRoute { route, .. } => format!("add route {}", route.filter),
-        InboxEffect::RemoveRoute { route, .. } => format!("remove route {}", route.filter),
-        InboxEffect::Mark { route, is_away, .. } => format!("mark {} away={is_away}", route.filter),
+        InboxEffect::AddRoute(route) => format!("add route {}", route.filter.filter),
+        InboxEffect::RemoveRoute(route) => format!("remove route {}", route.filter.filter),
+        InboxEffect::Mark { route, is_away, .. } => format!("mark {} away={is_away}", route.filter.filter),
         InboxEffect::Publish(DuePublish::Will { client, will, .. }) => {
             format!("will of {}: {}", client.user, text(will))
         }
@@ -162,7 +167,7 @@ impl Driven {
         for effect in effects {
             match effect {
                 InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached))) => self.attached = *attached,
-                InboxEffect::AddRoute { receiver: Receiver::Inbox { inbox, subscription, .. }, .. } => {
+                InboxEffect::AddRoute(Route { receiver: Receiver::Inbox { inbox, subscription, .. }, .. }) => {
                     self.places.push((inbox, subscription));
                 }
                 _ => {}
@@ -178,7 +183,7 @@ impl Driven {
     fn attach(&mut self, conn_index: u32, client: &Client, clean_start: bool) -> Vec<String> {
         self.run(|this, effects| {
             let terms = AttachTerms { clean_start, expiry_s: u32::MAX, will: None };
-            this.table.attach(this.now, TO, conn(conn_index), client, &this.tenant, terms, effects);
+            this.table.attach(this.now, TO, applicant(conn(conn_index)), client, &this.tenant, terms, effects);
         })
     }
 
@@ -191,7 +196,7 @@ impl Driven {
     fn subscribe(&mut self, full: &str, options: SubOptions) -> Vec<String> {
         let owner = self.owner();
         let made = self.places.len();
-        let mut lines = self.run(|this, effects| this.table.subscribe(TO, owner, full, options, effects));
+        let mut lines = self.run(|this, effects| this.table.subscribe(TO, owner, full, options, false, effects));
         if let Some(&(inbox, place)) = self.places.get(made) {
             lines.extend(self.run(|this, effects| this.table.route_added(inbox, place, Ok(()), effects)));
         }

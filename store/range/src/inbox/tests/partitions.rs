@@ -86,15 +86,19 @@ impl Rig {
         let (mut more, mut read) = (vec![], vec![]);
         for effect in effects {
             match effect {
-                InboxEffect::AddRoute { receiver: Receiver::Inbox { inbox, subscription, .. }, .. } => {
+                InboxEffect::AddRoute(Route { receiver: Receiver::Inbox { inbox, subscription, .. }, .. }) => {
                     self.table.route_added(inbox, subscription, Ok(()), &mut more);
                 }
                 InboxEffect::Fetch { id, span, .. } => {
                     let page = disk::Page::read(&self.records, &span);
                     self.table.fetched(self.now, id, page.fetched(), &mut more).unwrap();
                 }
-                InboxEffect::ReadChunks { first, end, .. } => {
-                    read.extend(self.records.range(first..end).map(|(key, value)| (key.clone(), value.clone())));
+                InboxEffect::ReadChunks { span, .. } => {
+                    read.extend(
+                        self.records
+                            .range(span.from..span.to.unwrap())
+                            .map(|(key, value)| (key.clone(), value.clone())),
+                    );
                 }
                 InboxEffect::Answer(_, InboxAnswer::Done(_)) | InboxEffect::Answer(_, InboxAnswer::Subscribed(_)) => {
                     self.answers += 1

@@ -79,7 +79,7 @@ fn a_record_that_is_missing_is_damage() {
     kept.insert("one", QoS::AtLeastOnce, None);
     let mut effects = vec![];
     let terms = AttachTerms { clean_start: false, expiry_s: 100, will: None };
-    kept.table.attach(kept.now, TO, conn(1), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
+    kept.table.attach(kept.now, TO, applicant(conn(1)), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
     let Some(InboxEffect::Fetch { id, .. }) = effects.pop() else { panic!("a fetch") };
     assert!(kept.table.fetched(kept.now, id, Fetched::default(), &mut effects).is_err());
 }
@@ -94,7 +94,7 @@ fn a_client_that_moves_to_another_node_does_not_wait_for_the_page_of_its_old_con
     let fetches = [(1, 1), (1, 2), (2, 3)].map(|(node, index)| {
         let (conn, mut effects) = (ConnRef { node: NodeIdx(node), ..conn(index) }, vec![]);
         let terms = AttachTerms { clean_start: false, expiry_s: 100, will: None };
-        kept.table.attach(kept.now, TO, conn, &client("c1"), &kept.tenant.clone(), terms, &mut effects);
+        kept.table.attach(kept.now, TO, applicant(conn), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
         effects.iter().find_map(|effect| if let InboxEffect::Fetch { id, .. } = effect { Some(*id) } else { None })
     });
     let [Some(old), None, Some(new)] = fetches else { panic!("{fetches:?}") };

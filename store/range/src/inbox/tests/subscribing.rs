@@ -18,9 +18,9 @@ fn identified(id: u32, options: SubOptions) -> SubOptions {
 fn a_subscription_is_confirmed_when_its_route_is_in_place() {
     let mut inbox = attached();
     let owner = inbox.owner();
-    let lines = inbox.run(|this, effects| this.table.subscribe(TO, owner, "a/#", QOS1, effects));
+    let lines = inbox.run(|this, effects| this.table.subscribe(TO, owner, "a/#", QOS1, false, effects));
     assert_eq!(lines, ["add route a/#"]);
-    let again = inbox.run(|this, effects| this.table.subscribe(TO, owner, "a/#", QOS2, effects));
+    let again = inbox.run(|this, effects| this.table.subscribe(TO, owner, "a/#", QOS2, false, effects));
     assert_eq!(again, [""; 0], "the second waits for the same route");
     let (slot, place) = inbox.places[0];
     let lines = inbox.run(|this, effects| this.table.route_added(slot, place, Ok(()), effects));
@@ -41,7 +41,7 @@ fn replacing_options_keeps_the_route_and_misses_nothing() {
 fn a_refused_route_ends_the_subscription() {
     let mut inbox = attached();
     let owner = inbox.owner();
-    inbox.run(|this, effects| this.table.subscribe(TO, owner, "$share/g/a", QOS1, effects));
+    inbox.run(|this, effects| this.table.subscribe(TO, owner, "$share/g/a", QOS1, false, effects));
     assert_eq!(inbox.used(Resource::TotalSharedSubscriptions), 1);
     let (slot, place) = inbox.places[0];
     let refused = Err(PortError::QuotaExceeded);
@@ -56,9 +56,9 @@ fn a_refused_route_ends_the_subscription() {
 fn the_answer_for_a_subscription_that_has_gone_concerns_nobody() {
     let mut inbox = attached();
     let owner = inbox.owner();
-    inbox.run(|this, effects| this.table.subscribe(TO, owner, "a", QOS1, effects));
+    inbox.run(|this, effects| this.table.subscribe(TO, owner, "a", QOS1, false, effects));
     assert_eq!(inbox.unsubscribe("a"), ["remove route a", "subscribed Ok(false)", "unsubscribed true"]);
-    inbox.run(|this, effects| this.table.subscribe(TO, owner, "a", QOS1, effects));
+    inbox.run(|this, effects| this.table.subscribe(TO, owner, "a", QOS1, false, effects));
     let (slot, first) = inbox.places[0];
     assert_ne!(first, inbox.places[1].1, "a place is never used again");
     let refused = Err(PortError::QuotaExceeded);

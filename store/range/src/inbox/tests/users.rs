@@ -92,7 +92,7 @@ fn another_process_finds_the_sessions_of_both_users() {
     let attach = |kept: &mut Kept, index: u32, user: &str| {
         let (terms, tenant) = (AttachTerms { clean_start: false, expiry_s: 100, will: None }, kept.tenant.clone());
         let lines = kept.run(|kept, effects| {
-            kept.table.attach(kept.now, TO, conn(index), &by_user(user), &tenant, terms, effects);
+            kept.table.attach(kept.now, TO, applicant(conn(index)), &by_user(user), &tenant, terms, effects);
         });
         lines.into_iter().find(|line| line.starts_with("attached")).expect("nobody refuses it")
     };

@@ -7,12 +7,12 @@ use super::Env;
 use super::attesting::Attestation;
 use crate::FindTenant;
 use crate::context::Context;
-use crate::dist::{Requester, Route};
+use crate::dist::{Requester, remove_here};
 use bifro_core::ids::{RangeIdx, TenantIdx};
 use bifro_core::ports::{Completion, Receiver};
 use bifro_core::tenant::TenantName;
 use bifro_core::time::Instant;
-use bifro_range::dist::{PackedRoute, RouteFilter, RouteSet, difference, digest_of};
+use bifro_range::dist::{PackedRoute, Route, RouteFilter, RouteSet, difference, digest_of};
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -111,7 +111,8 @@ impl Copy {
     pub(super) fn remove(&mut self, env: &mut Env<'_>, record: &[u8]) {
         if self.routes.remove(record) {
             self.includes = None;
-            self.route_of(env, record).remove_here(env.cx);
+            let route = self.route_of(env, record);
+            remove_here(env.cx, route);
         }
     }
 

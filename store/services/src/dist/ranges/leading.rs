@@ -11,7 +11,6 @@ use super::notes::{Item, Reply, Report};
 use super::post::{Post, Sender};
 use super::{Env, RELEASE_INTERVAL, Range, RangeEvent, Role, Subscribed};
 use crate::context::Context;
-use crate::dist::Route;
 use crate::mutation::Mutation;
 use crate::ranges::inbox_id;
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
@@ -19,7 +18,7 @@ use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
 use bifro_core::timing::{EARLIER_LEASES_OVER, ROUTE_LEASE_OVER, ROUTE_LEASE_STALE};
 use bifro_raft::Membership;
-use bifro_range::dist::{PackedRoute, RouteSet};
+use bifro_range::dist::{PackedRoute, Route, RouteSet};
 use bifro_range::inbox::InboxTable;
 use std::collections::VecDeque;
 
@@ -56,7 +55,7 @@ pub(super) struct Legacy {
     pub(super) holders: Holders,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Leading {
     term: u64,
     /// Until then, a node that is not in `holders` may have a lease from an earlier leader.
@@ -117,16 +116,8 @@ impl Range {
         self.copy.take_set(env, &routes, if is_replaced { Surplus::Keep } else { Surplus::Remove });
         let lacked = self.copy.end_step(Then::Opened { term });
         self.term = self.term.max(term);
-        self.role = Role::Leading(Leading {
-            term,
-            unsure_until: env.common.now + EARLIER_LEASES_OVER,
-            holders: Holders::default(),
-            seq: 0,
-            confirmed: 0,
-            current_at: None,
-            watchers: Vec::new(),
-            held: VecDeque::new(),
-        });
+        let unsure_until = env.common.now + EARLIER_LEASES_OVER;
+        self.role = Role::Leading(Leading { term, unsure_until, ..Leading::default() });
         self.ask_voters(env);
         lacked
     }

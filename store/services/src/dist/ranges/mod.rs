@@ -39,7 +39,6 @@ pub(crate) use notes::{Note, Reply, Request};
 pub(crate) use post::{RangeMessage, route_requests};
 pub(crate) use renewal::{Renewal, route_renewal};
 
-use super::Route;
 use super::additions::Additions;
 use crate::FindTenant;
 use crate::context::{Context, Layout};
@@ -53,6 +52,7 @@ use bifro_core::ports::{self, PortError, Via};
 use bifro_core::time::Instant;
 use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL, ROUTE_LEASE_STALE};
 use bifro_range::ReplyTo;
+use bifro_range::dist::Route;
 use bifro_range::inbox::InboxTable;
 use coalition::Coalition;
 use copy::{Copy, Tenants, Then};

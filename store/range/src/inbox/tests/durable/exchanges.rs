@@ -94,7 +94,7 @@ fn whoever_takes_a_session_over_or_comes_back_to_it_has_forgotten_everywhere_wha
     kept.received(1, 5, false);
     let mut effects = vec![];
     let terms = AttachTerms { expiry_s: 100, ..AttachTerms::default() };
-    kept.table.attach(kept.now, TO, conn(2), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
+    kept.table.attach(kept.now, TO, applicant(conn(2)), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
     let owner = effects.iter().find_map(|effect| match effect {
         InboxEffect::Resume { attached, .. } => Some(OwnerRef { inbox: attached.inbox?.1, epoch: attached.epoch }),
         _ => None,
@@ -121,7 +121,7 @@ fn a_connection_that_replaces_an_attached_one_does_not_publish_again_after_pubre
     kept.hold_first(1);
     let mut effects = vec![];
     let terms = AttachTerms { expiry_s: 100, ..AttachTerms::default() };
-    kept.table.attach(kept.now, TO, conn(2), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
+    kept.table.attach(kept.now, TO, applicant(conn(2)), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
     let [InboxEffect::Tell(_, _, InboxAnswer::Lost), InboxEffect::Answer(_, InboxAnswer::Attached(Ok(attached)))] =
         &effects[..]
     else {

@@ -9,7 +9,7 @@ fn subscribed() -> (Kept, OwnerRef) {
     kept.attach(1, false);
     let owner = kept.owners["c1"];
     for (full, wants_retained) in [("a/#", true), ("b", true), ("c", false), ("b", false)] {
-        kept.run(|kept, effects| kept.table.subscribe_with(TO, owner, full, QOS1, wants_retained, effects));
+        kept.run(|kept, effects| kept.table.subscribe(TO, owner, full, QOS1, wants_retained, effects));
     }
     kept.insert("new", QoS::AtLeastOnce, None);
     (kept, owner)
