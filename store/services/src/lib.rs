@@ -37,6 +37,7 @@
 mod absences;
 mod blobs;
 mod context;
+mod counts;
 mod dict;
 mod dist;
 mod inbox;

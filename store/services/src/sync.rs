@@ -21,17 +21,6 @@ struct Backlog {
     conns: IntoIter<Slot>,
 }
 
-impl Backlog {
-    /// Sends one step. Returns true if more is left.
-    fn send(&mut self, cx: &mut Context, dict: &DictService) -> bool {
-        self.conns.by_ref().take(STEP).for_each(|conn| dict.resend(cx, self.node, conn));
-        if self.conns.len() == 0 {
-            dict.finish_sync(cx, self.node);
-        }
-        self.conns.len() > 0
-    }
-}
-
 /// The syncs in progress, at most one for each node. They take turns.
 #[derive(Debug, Default)]
 pub(crate) struct Syncs(VecDeque<Backlog>);
@@ -53,9 +42,11 @@ impl Syncs {
     }
 
     pub(crate) fn step(&mut self, cx: &mut Context, dict: &DictService) {
-        if let Some(mut backlog) = self.0.pop_front()
-            && backlog.send(cx, dict)
-        {
+        let Some(mut backlog) = self.0.pop_front() else { return };
+        backlog.conns.by_ref().take(STEP).for_each(|conn| dict.resend(cx, backlog.node, conn));
+        if backlog.conns.len() == 0 {
+            dict.finish_sync(cx, backlog.node);
+        } else {
             self.0.push_back(backlog);
         }
     }

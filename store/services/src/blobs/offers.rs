@@ -12,12 +12,12 @@
 
 use super::message::{BlobRequest, Need, Waiter};
 use super::{Context, want};
+use crate::counts::{count_down, count_up};
 use crate::wire::Remote;
 use bifro_core::blob::{Blob, BlobId};
 use bifro_core::ids::{NodeId, NodeIdx, PublisherKey, ReqId};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::time::Instant;
-use hashbrown::hash_map::Entry;
 use hashbrown::{HashMap, HashSet};
 use litemap::LiteMap;
 use std::collections::BTreeMap;
@@ -89,11 +89,8 @@ impl Offers {
         let mut awaited = 1;
         for node in nodes.others.iter().filter(|node| node.is_well && disks.contains(&node.id)) {
             if cx.links.is_up(node.idx) {
-                self.offer(
-                    cx,
-                    Offer { via: Via::To(node.idx), blob: blob.clone(), purpose: Purpose::Staging(req) },
-                    publisher,
-                );
+                let offer = Offer { via: Via::To(node.idx), blob: blob.clone(), purpose: Purpose::Staging(req) };
+                self.offer(cx, offer, publisher);
                 awaited += 1;
             }
         }
@@ -154,10 +151,8 @@ impl Offers {
         let (token, id) = (self.last_token, offer.blob.id());
         let need = if offer.purpose == Purpose::Loan { Need::Memory } else { Need::Disk };
         cx.send_remote(offer.via, None, &Remote::BlobRequest(BlobRequest::Offer { token, id, need, publisher }));
-        if offer.purpose != Purpose::Handover {
-            let count = self.counts.entry(id).or_default();
-            self.bytes += if *count == 0 { id.bytes.into() } else { 0 };
-            *count += 1;
+        if offer.purpose != Purpose::Handover && count_up(&mut self.counts, id) == 1 {
+            self.bytes += u64::from(id.bytes);
         }
         self.open.insert(token, offer);
     }
@@ -176,7 +171,7 @@ impl Offers {
         let Some(Offer { via, blob, purpose }) = self.open.remove(&token) else { return };
         if purpose == Purpose::Handover {
             self.handovers.entry(via).and_modify(|awaited| *awaited -= 1);
-        } else if count_down(&mut self.counts, blob.id()) {
+        } else if count_down(&mut self.counts, blob.id()) == 0 {
             self.bytes -= u64::from(blob.id().bytes);
         }
         if let Purpose::Staging(req) = purpose {
@@ -204,11 +199,4 @@ impl Offers {
         let is_draining = cx.links.nodes().my_duties().is_draining;
         self.handovers.retain(|via, awaited| changed != Some(*via) && (is_draining || *awaited > 0));
     }
-}
-
-/// Returns whether the count has reached zero, and is removed.
-fn count_down(counts: &mut HashMap<BlobId, usize>, id: BlobId) -> bool {
-    let Entry::Occupied(mut count) = counts.entry(id) else { return false };
-    *count.get_mut() -= 1;
-    *count.get() == 0 && count.remove() == 0
 }

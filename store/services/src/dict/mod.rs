@@ -95,12 +95,6 @@ pub enum DictMessage {
     },
 }
 
-/// A link from a peer. Unregistrations may have been lost before it came up.
-struct Link {
-    /// The peer's connections from that time, until they register again.
-    doubted: HashSet<ConnRef>,
-}
-
 /// The time after a pause of this node. Other nodes may have granted its client ids meanwhile, so what they register
 /// again is newer than what this shard has known, or reads from an old link.
 struct Return {
@@ -130,8 +124,9 @@ pub(crate) struct DictService {
     owners: OwnerTable,
     /// The registration of each connection of this shard, kept so that it can be resent. Empty outside a cluster.
     registrations: HashMap<Slot, Registration>,
-    /// The links from peers to any shard of this node.
-    links: LiteMap<Peer, Link>,
+    /// The links from peers to any shard of this node. Unregistrations may have been lost before a link came up. So
+    /// the peer's connections from that time are doubted, until they register again.
+    links: LiteMap<Peer, HashSet<ConnRef>>,
     /// Until then, `owners` may lack registrations that a membership change has moved here.
     incomplete_until: Instant,
     returned: Option<Return>,
@@ -159,7 +154,7 @@ impl DictService {
             DictMessage::Answer(answer) => self.deliver(cx, answer),
             DictMessage::Link { peer, is_up: true } => {
                 let doubted = self.owners.conns().filter(|conn| (conn.node, conn.shard) == (peer.node, peer.shard));
-                self.links.insert(peer, Link { doubted: doubted.collect() });
+                self.links.insert(peer, doubted.collect());
                 if let Some(returned) = &mut self.returned {
                     returned.new_links.insert(peer);
                 }
@@ -194,7 +189,7 @@ impl DictService {
             DictRequest::Synced { peer, kicked } => {
                 kicked.iter().for_each(|&conn| self.confirm(conn));
                 // The peer has not registered these again.
-                if let Some(gone) = self.links.get_mut(&peer).map(|link| std::mem::take(&mut link.doubted)) {
+                if let Some(gone) = self.links.get_mut(&peer).map(std::mem::take) {
                     self.owners.remove_where(now, |conn| gone.contains(&conn), &mut answers);
                 }
             }
@@ -226,8 +221,8 @@ impl DictService {
     }
 
     fn confirm(&mut self, conn: ConnRef) {
-        if let Some(link) = self.links.get_mut(&Peer { node: conn.node, shard: conn.shard }) {
-            link.doubted.remove(&conn);
+        if let Some(doubted) = self.links.get_mut(&Peer { node: conn.node, shard: conn.shard }) {
+            doubted.remove(&conn);
         }
     }
 

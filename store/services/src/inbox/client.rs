@@ -178,7 +178,8 @@ impl InboxClient {
         self.attachments.remove(&conn).is_some_and(|(range, _)| self.attached[range.index()].remove(&conn))
     }
 
-    pub(super) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
+    /// Sets or clears the leader of a range.
+    pub(crate) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
         self.leaders[range.index()] = leader;
         self.pending.retain(|&req, (of, request)| {
             let is_refused = *of == range && is_perishable(request);
@@ -236,7 +237,7 @@ impl InboxClient {
     }
 
     /// A node that may lead has come. New connections wait again, for as long as a link and an election may take.
-    pub(super) fn expect_leaders(&mut self, now: Instant) {
+    pub(crate) fn expect_leaders(&mut self, now: Instant) {
         for (_, deadline) in &mut self.leaderless {
             deadline.get_or_insert(now + LINK_IDLE + FAILOVER);
         }
@@ -247,7 +248,7 @@ impl InboxClient {
     }
 
     /// Closes and refuses the connections of ranges that have had no leader for too long.
-    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
+    pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         let mut due = Vec::new();
         for (&range, deadline) in &mut self.leaderless {
             if deadline.take_if(|at| *at <= now).is_some() {

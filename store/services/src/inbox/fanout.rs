@@ -11,6 +11,7 @@
 
 use super::Envelope;
 use crate::context::Context;
+use crate::counts::{count_down, count_up};
 use crate::ranges::inbox_id;
 use bifro_core::ids::{PublisherKey, RangeIdx, ReqId, ShardId};
 use bifro_core::ports::{InsertAnswer, Insertion};
@@ -19,10 +20,8 @@ use bifro_range::ReplyTo;
 use bifro_range::inbox::queued_bytes;
 use bifro_store::host::{Gate, Host};
 use hashbrown::HashMap;
-use hashbrown::hash_map::Entry;
 use litemap::LiteMap;
 use std::collections::VecDeque;
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +50,7 @@ struct Written {
 
 /// The fan-outs of one shard.
 #[derive(Debug, Default)]
-pub(super) struct Fanouts {
+pub(crate) struct Fanouts {
     waiting: VecDeque<(ReplyTo, Insertion)>,
     waiting_bytes: u64,
     /// The number of waiting insertions of each large message, by its address. It counts once in `waiting_bytes`.
@@ -65,11 +64,12 @@ pub(super) struct Fanouts {
 }
 
 impl Fanouts {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    pub(super) fn has_range(&self, range: RangeIdx) -> bool {
+    /// Whether insertions wait for a range.
+    pub(crate) fn has_range(&self, range: RangeIdx) -> bool {
         self.publishers.keys().any(|(of, _)| *of == range)
     }
 
@@ -109,7 +109,8 @@ impl Fanouts {
     }
 
     /// Frees the window of what is durable by now. Without storage that is everything, so the window bounds one turn.
-    pub(super) fn settle(&mut self, host: Option<&Host>) {
+    /// Call it at the end of a turn.
+    pub(crate) fn settle(&mut self, host: Option<&Host>) {
         self.forget_written(|written| host.is_none_or(|host| written.gate <= host.applied(inbox_id(written.range))));
     }
 
@@ -175,18 +176,6 @@ pub(super) fn sessions_of(insertion: &Insertion) -> usize {
 #[inline]
 fn large_of(Insertion { message, .. }: &Insertion) -> Option<usize> {
     (queued_bytes(message) >= LARGE_BYTES).then(|| Arc::as_ptr(message).addr())
-}
-
-/// Returns the new count.
-fn count_up<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: K) -> usize {
-    *counts.entry(key).and_modify(|count| *count += 1).or_insert(1)
-}
-
-/// Returns the new count.
-fn count_down<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: K) -> usize {
-    let Entry::Occupied(mut count) = counts.entry(key) else { return 0 };
-    *count.get_mut() -= 1;
-    if *count.get() == 0 { count.remove() } else { *count.get() }
 }
 
 fn publisher_of(insertion: &Insertion) -> (RangeIdx, PublisherKey) {

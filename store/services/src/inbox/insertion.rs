@@ -10,7 +10,7 @@ use crate::dist::DistService;
 use crate::mutation::Mutation;
 use bifro_core::delayed::ENVELOPE_PREFIX;
 use bifro_core::event::{Event, EventKind, Setting};
-use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
+use bifro_core::ids::{NodeIdx, ReqId};
 use bifro_core::message::{Message, QoS};
 use bifro_core::plugin::{Action, Remnant};
 use bifro_core::ports::{Completion, InboxPlaces, InsertAnswer, Insertion, Origin, PortError};
@@ -65,21 +65,6 @@ impl InboxService {
             }
             self.store(cx, now, dist, to, &insertion);
         }
-    }
-
-    /// Makes room for the next fan-outs. Call it at the end of a turn.
-    pub(crate) fn settle_fanouts(&mut self, cx: &Context) {
-        self.fanouts.settle(cx.host.as_ref());
-    }
-
-    /// Whether fan-outs wait for their turn.
-    pub(crate) fn is_fanning_out(&self) -> bool {
-        self.fanouts.len() > 0
-    }
-
-    /// The same for one range.
-    pub(crate) fn is_fanning_out_in(&self, range: RangeIdx) -> bool {
-        self.fanouts.has_range(range)
     }
 
     fn store(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService, to: ReplyTo, insertion: &Insertion) {

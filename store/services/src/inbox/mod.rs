@@ -65,7 +65,7 @@ pub(crate) struct InboxService {
     client: Option<Box<InboxClient>>,
     retained: Summaries,
     resumptions: Resumptions,
-    fanouts: fanout::Fanouts,
+    pub(crate) fanouts: fanout::Fanouts,
     backlogs: backlogs::Backlogs,
     /// Oldest first.
     unwritten: VecDeque<ahead::Unwritten>,
@@ -144,13 +144,6 @@ impl InboxService {
         self.client.as_ref().is_none_or(|client| client.is_confirmed(conn))
     }
 
-    /// Sets or clears the leader of a range.
-    pub(crate) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
-        if let Some(client) = &mut self.client {
-            client.set_leader(cx, now, range, leader);
-        }
-    }
-
     /// This shard as a client of replicated ranges.
     pub(crate) fn client(&mut self) -> &mut InboxClient {
         self.client.as_mut().expect("leaderships come with a client")
@@ -158,20 +151,6 @@ impl InboxService {
 
     pub(crate) fn next_leader_timeout(&self) -> Option<Instant> {
         self.client.as_ref()?.next_timeout()
-    }
-
-    /// See [`InboxClient::expect_leaders`].
-    pub(crate) fn expect_leaders(&mut self, now: Instant) {
-        if let Some(client) = &mut self.client {
-            client.expect_leaders(now);
-        }
-    }
-
-    /// Gives up on ranges that have had no leader for too long.
-    pub(crate) fn handle_leader_timeout(&mut self, cx: &mut Context, now: Instant) {
-        if let Some(client) = &mut self.client {
-            client.handle_timeout(cx, now);
-        }
     }
 
     /// Whether this node serves a range of this shard.

@@ -3,6 +3,7 @@
 //! A transfer waits for the broadcasts of its range, and holds other messages meanwhile. So a shard on which broadcasts
 //! wait tells all shards of the cluster, and their leaders stay where they are.
 
+use super::Notice;
 use super::allowance::Allowance;
 use super::distances::{Distances, Proximity};
 use super::placement::{
@@ -11,16 +12,13 @@ use super::placement::{
 use super::stop::Stop;
 use super::transfers::{Transfers, Urgency};
 use super::warmth::{self, ColdNodes};
-use super::{LeadershipMessage, Notice};
 use crate::context::Context;
 use crate::dist::DistService;
 use crate::inbox::InboxService;
 use crate::ranges::inbox_id;
 use crate::small::SmallSet;
-use crate::wire::Remote;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx};
 use bifro_core::nodes::{Node, Nodes, State};
-use bifro_core::ports::Via;
 use bifro_core::spread::Spread;
 use bifro_core::time::Instant;
 use bifro_core::timing::{
@@ -93,10 +91,7 @@ impl Balancer {
         self.report_at = now + FANOUT_REPORT_INTERVAL;
         // This shard gets its own message only after the run that may follow.
         self.handle_fanout(now);
-        cx.out.broadcast(LeadershipMessage::own(cx, Notice::FansOut));
-        for node in cx.links.up() {
-            cx.send_remote(Via::To(node), None, &Remote::Notice(Notice::FansOut));
-        }
+        Notice::FansOut.send_to_all(cx);
     }
 
     pub(super) const fn next_timeout(&self) -> Instant {
@@ -115,7 +110,7 @@ impl Balancer {
         unled: usize,
         led: impl Iterator<Item = RangeIdx>,
     ) {
-        if self.report_at <= now && inbox.is_fanning_out() {
+        if self.report_at <= now && inbox.fanouts.len() > 0 {
             self.report_fanout(cx, now);
         }
         if self.run_at > now {

@@ -3,11 +3,9 @@
 //! Each change of a range waits for the round trip from its leader to a majority of the voters. A node cannot tell
 //! whether it is far away itself, or whether all are. So each node that has a distant peer reports its round trips.
 
-use super::{LeadershipMessage, Notice};
+use super::Notice;
 use crate::context::Context;
-use crate::wire::Remote;
 use bifro_core::ids::NodeId;
-use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use litemap::LiteMap;
 use std::collections::VecDeque;
@@ -66,14 +64,7 @@ impl Distances {
         let known = self.samples.iter().filter(|(_, samples)| samples.len() >= SAMPLES_MIN);
         let round_trips_ms = Vec::from_iter(known.filter_map(|(node, samples)| Some((node.0, *samples.iter().min()?))));
         if round_trips_ms.iter().any(|&(_, ms)| u32::from(ms) > NEGLIGIBLE_MS) {
-            for node in cx.links.up() {
-                cx.send_remote(
-                    Via::To(node),
-                    None,
-                    &Remote::Notice(Notice::Distances { round_trips_ms: round_trips_ms.clone() }),
-                );
-            }
-            cx.out.broadcast(LeadershipMessage::own(cx, Notice::Distances { round_trips_ms }));
+            Notice::Distances { round_trips_ms }.send_to_all(cx);
         }
     }
 

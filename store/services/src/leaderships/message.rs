@@ -2,7 +2,9 @@
 
 use crate::context::Context;
 use crate::links::Peer;
+use crate::wire::Remote;
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx};
+use bifro_core::ports::Via;
 use bifro_core::wire;
 use bifro_store::host::Frame;
 
@@ -61,5 +63,14 @@ impl LeadershipMessage {
     /// A notice from this shard.
     pub(super) fn own(cx: &Context, notice: Notice) -> Self {
         Self::Notice { node: cx.links.nodes().me, nonce: 0, notice }
+    }
+}
+
+impl Notice {
+    /// Sends it to all shards of this node, and to all linked nodes.
+    pub(super) fn send_to_all(self, cx: &mut Context) {
+        cx.out.broadcast(LeadershipMessage::own(cx, self.clone()));
+        let message = Remote::Notice(self);
+        cx.links.up().into_iter().for_each(|node| cx.send_remote(Via::To(node), None, &message));
     }
 }

@@ -62,8 +62,7 @@ use balancer::Balancer;
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId};
 use bifro_core::nodes::Nodes;
 use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::ROUTE_LEASE;
-use bifro_core::timing::TRANSFER_CHECK_INTERVAL;
+use bifro_core::timing::{ROUTE_LEASE, TRANSFER_CHECK_INTERVAL};
 use bifro_store::fatal::Fatal;
 use bifro_store::host::{Change, Host, StorageCells};
 use cleanup::Cleanup;
@@ -348,8 +347,15 @@ impl Leaderships {
         announcement: Announcement,
     ) {
         match announcement {
-            Announcement::Leads { range, term } => self.table.add(cx, now, inbox, range, node, term),
-            Announcement::Ends { range, term } => self.table.remove(cx, now, inbox, range, node, term),
+            Announcement::Leads { range, term } => {
+                let leader = self.table.number(node, term);
+                self.table.replace(cx, now, inbox, range, node, Some(leader));
+            }
+            Announcement::Ends { range, term } => {
+                if self.table.term_of(range, node) == Some(term) {
+                    self.table.replace(cx, now, inbox, range, node, None);
+                }
+            }
             Announcement::Hold { range, round } => self.hold(now, inbox, range, node, round),
             Announcement::Release { range } => self.holds.release(range, node),
         }

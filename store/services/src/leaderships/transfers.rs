@@ -199,7 +199,7 @@ impl Transfer {
                 self.ask_to_hold(cx, last_round);
                 Stage::Holding
             }
-            Stage::Holding if self.awaited == 0 && !inbox.is_fanning_out_in(range) => {
+            Stage::Holding if self.awaited == 0 && !inbox.fanouts.has_range(range) => {
                 self.dropped = inbox.table_mut(cx, range).write_for_transfer();
                 Stage::Writing(inbox.next_gate(cx, range))
             }

@@ -140,12 +140,8 @@ impl RetainService {
         for Item { tenant, replica } in items {
             let Some(replica) = replica.map(|replica| replica.encode(now)) else { continue };
             bytes += replica.len();
-            cx.send_remote_in(
-                Lane::Bulk,
-                via,
-                Some(tenant),
-                &Remote::ReplicaRequest(ReplicaRequest::Retain { token: None, replica }),
-            );
+            let message = Remote::ReplicaRequest(ReplicaRequest::Retain { token: None, replica });
+            cx.send_remote_in(Lane::Bulk, via, Some(tenant), &message);
         }
         comparison.resumes_at = cx.host.as_ref().and_then(|host| host.charge_move(now, bytes));
         if !comparison.listings.is_empty() {

@@ -10,8 +10,7 @@
 //! [deleted messages](super::horizon). Otherwise it is the other node that was away. That one rarely brings news, so
 //! searches wait for it only briefly.
 
-use super::Progress;
-use super::retain_nodes;
+use super::{Progress, retain_nodes};
 use crate::links::{Links, Peer};
 use crate::small::SmallSet;
 use bifro_core::ids::{NodeIdx, ShardId};

@@ -56,7 +56,7 @@ use paging::Paging;
 use ranges::SearchBudget;
 use replication::Replication;
 use requests::{RemoteRequests, remote_request_of};
-use searches::{Page, Searches};
+use searches::Searches;
 use std::collections::VecDeque;
 use steps::Steps;
 
@@ -77,9 +77,9 @@ pub(crate) struct RetainService {
     /// When the postponed changes of all ranges are written.
     flush_at: Option<Instant>,
     searches: Searches,
-    replication: Replication,
+    pub(crate) replication: Replication,
     lookups: Lookups,
-    requests: RemoteRequests,
+    pub(crate) requests: RemoteRequests,
     comparisons: LiteMap<NodeIdx, Comparison>,
     /// Nodes whose comparison has finished, while that link is up.
     compared: SmallSet<NodeIdx>,
@@ -212,11 +212,16 @@ impl RetainService {
             RetainMessage::Offered { peer, range, tenant, offers } => {
                 self.answer_offers(cx, (from, peer), (range, tenant), offers);
             }
-            RetainMessage::Find { req, range, find, is_later } => self.search(cx, now, to(req), range, *find, is_later),
+            RetainMessage::Find { req, range, find, is_later } => {
+                self.read(cx, now, range, |table, effects| match is_later {
+                    true => table.find_later(to(req), *find),
+                    false => table.find(now, to(req), *find, effects),
+                });
+            }
             RetainMessage::FindAll { req, reach, find } => self.search_all(cx, now, to(req), reach, &find),
             RetainMessage::Found { req, ranges, messages, reached } => {
                 if let Some(page) = self.searches.handle_found(cx, req, ranges, messages, reached) {
-                    self.answer_search(cx, now, req, page);
+                    self.reply(cx, now, req, page);
                 }
             }
         }
@@ -250,10 +255,6 @@ impl RetainService {
     /// The retain nodes that have all messages of this shard, though perhaps not their blobs.
     pub(crate) fn compared<'a>(&'a self, nodes: &'a Nodes) -> impl Iterator<Item = NodeIdx> {
         retain_nodes(nodes).map(|node| node.idx).filter(|node| self.compared.contains(node))
-    }
-
-    fn answer_search(&mut self, cx: &mut Context, now: Instant, req: ReqId, Page { messages, rest }: Page) {
-        self.reply(cx, now, req, RetainAnswer::Found { messages, rest });
     }
 
     /// Answers the driver, or the node that has asked.

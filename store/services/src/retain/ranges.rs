@@ -237,21 +237,6 @@ impl RetainService {
         }
     }
 
-    pub(super) fn search(
-        &mut self,
-        cx: &mut Context,
-        now: Instant,
-        to: ReplyTo,
-        range: RangeIdx,
-        find: Find,
-        is_later: bool,
-    ) {
-        self.read(cx, now, range, |table, effects| match is_later {
-            true => table.find_later(to, find),
-            false => table.find(now, to, find, effects),
-        });
-    }
-
     /// Searches the ranges here that can have a match. All ranges that are done at once share one answer.
     pub(super) fn search_all(&mut self, cx: &mut Context, now: Instant, to: ReplyTo, reach: Reach, find: &Find) {
         let (mut done, mut messages) = (self.ranges.all().len(), Vec::new());

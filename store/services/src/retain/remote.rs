@@ -7,7 +7,6 @@ use crate::context::Context;
 use crate::links::Peer;
 use crate::wire::{Remote, is_filter};
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, ReqId, TenantIdx};
-use bifro_core::pause::Pause;
 use bifro_core::ports::{Flush, RetainRequest, Via};
 use bifro_core::time::{Instant, earlier};
 use bifro_range::retain::{FindLimits, Replica};
@@ -23,10 +22,6 @@ impl RetainService {
         self.paging.set_memory_budget(bytes);
         let ranges = self.ranges.all().len() as u64;
         self.ranges.change_all(|table| table.set_memory_budget(bytes / ranges));
-    }
-
-    pub(crate) fn handle_pause(&mut self, pause: Pause) {
-        self.requests.handle_pause(pause);
     }
 
     /// Returns false if the message is invalid.
@@ -146,16 +141,6 @@ impl RetainService {
         self.freshness.review(&cx.links, now);
         self.replication.stop_waiting(cx, &[]);
         self.lookups.send_waiting(cx, now);
-    }
-
-    /// Resends the changes that a node has not confirmed, over its new link.
-    pub(crate) fn resend_changes(&self, cx: &mut Context, node: NodeIdx) {
-        self.replication.resend(cx, node);
-    }
-
-    /// Stops waiting for nodes that have died or whose links have lapsed.
-    pub(crate) fn stop_waiting(&mut self, cx: &mut Context, nodes: &[NodeIdx]) {
-        self.replication.stop_waiting(cx, nodes);
     }
 
     pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {

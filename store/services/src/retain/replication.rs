@@ -38,7 +38,7 @@ struct Incoming {
 
 /// Changes in flight between this shard and other nodes.
 #[derive(Debug, Default)]
-pub(super) struct Replication {
+pub(crate) struct Replication {
     outgoing: Slab<Outgoing>,
     incoming: Slab<Incoming>,
 }
@@ -60,11 +60,8 @@ impl Replication {
         let (impaired, healthy): (NodeList, NodeList) =
             retain_nodes(links.up()).partition(|&node| is_impaired(links, node));
         if !impaired.is_empty() {
-            cx.send_to_nodes(
-                &impaired,
-                tenant,
-                &Remote::ReplicaRequest(ReplicaRequest::Retain { token: None, replica: replica.clone() }),
-            );
+            let message = Remote::ReplicaRequest(ReplicaRequest::Retain { token: None, replica: replica.clone() });
+            cx.send_to_nodes(&impaired, tenant, &message);
         }
         let token = token_of(self.outgoing.vacant_key());
         let message = match flush {
@@ -91,13 +88,14 @@ impl Replication {
     }
 
     /// Stops all publishers from waiting for these nodes, and for impaired ones.
-    pub(super) fn stop_waiting(&mut self, cx: &mut Context, nodes: &[NodeIdx]) {
+    pub(crate) fn stop_waiting(&mut self, cx: &mut Context, nodes: &[NodeIdx]) {
         for token in self.outgoing.iter().map(|(key, _)| token_of(key)).collect::<Vec<_>>() {
             self.confirm(cx, token, nodes);
         }
     }
 
-    pub(super) fn resend(&self, cx: &mut Context, node: NodeIdx) {
+    /// Resends the changes that a node has not confirmed, over its new link.
+    pub(crate) fn resend(&self, cx: &mut Context, node: NodeIdx) {
         for (_, change) in self.outgoing.iter().filter(|(_, change)| change.awaited.contains(&node)) {
             cx.send_remote(Via::To(node), Some(change.tenant), &change.message);
         }

@@ -40,7 +40,7 @@ struct RemoteRequest {
 
 /// The remote requests that this shard serves.
 #[derive(Debug, Default)]
-pub(super) struct RemoteRequests {
+pub(crate) struct RemoteRequests {
     open: HashMap<u64, RemoteRequest>,
     last: u64,
     /// For a short time after a pause: the end of that time, and the peers with a newer link.
@@ -48,7 +48,7 @@ pub(super) struct RemoteRequests {
 }
 
 impl RemoteRequests {
-    pub(super) fn handle_pause(&mut self, pause: Pause) {
+    pub(crate) fn handle_pause(&mut self, pause: Pause) {
         if pause.may_be_long() {
             self.doubt = Some((pause.ended_at + STALE_INPUT_READ_WITHIN, SmallSet::default()));
         }

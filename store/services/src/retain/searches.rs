@@ -9,7 +9,7 @@ use super::{RetainMessage, RetainService};
 use crate::context::{Context, Layout};
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
-use bifro_core::ports::{Completion, RetainedMessage, RetainedRest};
+use bifro_core::ports::{Completion, RetainAnswer, RetainedMessage, RetainedRest};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::retain::{Find, FindLimits, Reached};
@@ -25,16 +25,11 @@ const SORTED_BYTES_MAX: usize = 1 << 20;
 /// Messages in a page of a single range.
 const PAGE_MESSAGES: usize = 512;
 
+/// The last page of a search, if it is empty.
+const NOTHING: RetainAnswer = RetainAnswer::Found { messages: Vec::new(), rest: None };
+
 /// A range, and the first topic to read in it.
 type Cursor = (RangeIdx, Box<str>);
-
-/// One part of a result.
-#[derive(Debug, Default)]
-pub(super) struct Page {
-    pub(super) messages: Vec<RetainedMessage>,
-    /// Where the search continues; none on the last page.
-    pub(super) rest: Option<Box<RetainedRest>>,
-}
 
 /// The searches that wait for ranges, by request.
 #[derive(Debug, Default)]
@@ -53,7 +48,7 @@ impl RetainService {
         let reach = Reach::of(&cx.layout, tenant, filter);
         let shards = self.summaries.shards_to_ask(&cx.layout, now, reach);
         if shards.is_empty() {
-            return self.answer_search(cx, now, req, Page::default());
+            return self.reply(cx, now, req, NOTHING);
         }
         let find = find_page(tenant.idx, filter.into(), "".into(), limits);
         if !has_wildcard(filter) || cx.layout.ranges == 1 {
@@ -96,7 +91,7 @@ impl Searches {
         ranges: usize,
         messages: Vec<RetainedMessage>,
         reached: Reached,
-    ) -> Option<Page> {
+    ) -> Option<RetainAnswer> {
         let search = self.0.get_mut(&req)?;
         search.messages.extend(messages);
         search.awaited -= ranges;
@@ -172,9 +167,9 @@ impl Search {
     }
 
     /// Cuts the messages to the tenant's limits. A page that was cut is the last one.
-    fn into_page(self, cx: &mut Context, next: Option<Cursor>) -> Page {
+    fn into_page(self, cx: &mut Context, next: Option<Cursor>) -> RetainAnswer {
         let Self { tenant, filter, mut limits, mut messages, is_limited, .. } = self;
-        let Some(tenant) = cx.tenants.get(tenant) else { return Page::default() };
+        let Some(tenant) = cx.tenants.get(tenant) else { return NOTHING };
         let found = messages.len();
         let within_limits = messages.iter().take_while(|retained| limits.admit(retained)).count();
         if within_limits < found || is_limited {
@@ -188,10 +183,8 @@ impl Search {
         }
         messages.truncate(within_limits);
         let next = next.filter(|_| within_limits == found);
-        Page {
-            messages,
-            rest: next.map(|(range, topic)| Box::new(RetainedRest { range, topic, within: limits.left() })),
-        }
+        let rest = next.map(|(range, topic)| Box::new(RetainedRest { range, topic, within: limits.left() }));
+        RetainAnswer::Found { messages, rest }
     }
 }
 

@@ -9,7 +9,9 @@ use bifro_core::time::Instant;
 use bifro_raft::{Membership, Poll, Term, TransferError};
 
 impl RangeServices {
-    pub(super) fn execute(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer {
+    /// Executes an admin command on the ranges of this shard.
+    pub fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer {
+        self.turn.is_touched = true;
         match command {
             RangeCommand::Show => RangeAnswer { replicas: self.report(now), refusal: None },
             RangeCommand::Lead(id, to) => self.on_inbox_range(id, |this, range| this.lead(now, range, to)),

@@ -21,9 +21,9 @@ impl RangeServices {
         new.iter().for_each(|&node| self.dist.grants.add_node(node));
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.set_nodes(&self.cx, now, &mut self.inbox, &before);
-        }
-        if new.iter().any(|&node| self.cx.links.node_has_role(node, Roles::INBOX)) {
-            self.inbox.expect_leaders(now);
+            if new.iter().any(|&node| self.cx.links.node_has_role(node, Roles::INBOX)) {
+                self.inbox.client().expect_leaders(now);
+            }
         }
         self.absences.set_nodes(now, &before, nodes);
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
@@ -71,7 +71,7 @@ impl RangeServices {
         if !may_hold_lease {
             self.skip_nodes(now, &[node]);
         }
-        self.retain.stop_waiting(&mut self.cx, &[node]);
+        self.retain.replication.stop_waiting(&mut self.cx, &[node]);
         self.retain.link_down(&mut self.cx, now, node);
     }
 
@@ -87,7 +87,7 @@ impl RangeServices {
         self.dist.exports.send_digests(&mut self.cx, node);
         let removed = self.dist.resend_additions(&mut self.cx, node);
         self.release_additions(removed, &[node]);
-        self.retain.resend_changes(&mut self.cx, node);
+        self.retain.replication.resend(&mut self.cx, node);
         self.syncs.start(&mut self.cx, node, &self.dict);
         self.retain.link_up(&mut self.cx, now, node);
     }
@@ -231,7 +231,7 @@ impl RangeServices {
         let lapsed = self.cx.links.handle_timeout(now);
         if !lapsed.is_empty() {
             self.skip_nodes(now, &lapsed);
-            self.retain.stop_waiting(&mut self.cx, &lapsed);
+            self.retain.replication.stop_waiting(&mut self.cx, &lapsed);
         }
         let expired = self.dist.grants.handle_timeout(now);
         if !expired.is_empty() {
@@ -247,8 +247,8 @@ impl RangeServices {
         }
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.handle_timeout(&mut self.cx, now, &mut self.inbox, &mut self.dist);
+            self.inbox.client().handle_timeout(&mut self.cx, now);
         }
-        self.inbox.handle_leader_timeout(&mut self.cx, now);
         self.syncs.step(&mut self.cx, &self.dict);
         self.retain.handle_cluster_timeout(&mut self.cx, now, self.leases.unsynced());
     }

@@ -30,7 +30,6 @@ use bifro_core::ids::{NodeIdx, RangeId, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
 use bifro_core::pause::{LeaseClock, Pause};
 use bifro_core::ports::{ClusterView, Completion, DictAnswer, InboxAnswer, Out, Policy, Via};
-use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_core::timing::ROUTE_LEASE_OVER;
@@ -75,7 +74,7 @@ impl RangeServices {
         if pause.is_hidden {
             self.cx.lease_clock.void_until(pause.ended_at);
         }
-        self.retain.handle_pause(pause);
+        self.retain.requests.handle_pause(pause);
         if pause.may_be_long() {
             self.dict.handle_pause(pause.ended_at);
         }
@@ -161,7 +160,7 @@ impl RangeServices {
         }
         self.release_durable(now);
         self.advance_jobs(now);
-        self.inbox.settle_fanouts(&self.cx);
+        self.inbox.fanouts.settle(self.cx.host.as_ref());
         if let Some(leaderships) = self.leaderships.as_mut().filter(|leaderships| leaderships.is_transferring()) {
             leaderships.advance_transfers(&mut self.cx, now, &mut self.inbox, &mut self.dist);
             self.run_local(now);
@@ -348,12 +347,6 @@ impl RangeServices {
         }
     }
 
-    /// Executes an admin command on the ranges of this shard.
-    pub fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer {
-        self.turn.is_touched = true;
-        self.execute(now, command)
-    }
-
     /// Executes an operator's command on the stored data of this shard.
     pub fn administer(&mut self, now: Instant, command: StoreCommand) {
         let cx = &mut self.cx;
@@ -438,9 +431,8 @@ impl RangeServices {
     fn dispatch_range_event(&mut self, event: RangeEvent) {
         match event {
             RangeEvent::Opened { range, term } => {
-                if let Some(leaderships) = &mut self.leaderships {
-                    leaderships.routes_added(&mut self.cx, &mut self.inbox, range, term);
-                }
+                let leaderships = self.leaderships.as_mut().expect("only a leadership opens a range");
+                leaderships.routes_added(&mut self.cx, &mut self.inbox, range, term);
             }
             RangeEvent::Confirmed((to, result)) => self.inbox.answer(&mut self.cx, to, InboxAnswer::Subscribed(result)),
         }
@@ -571,10 +563,8 @@ impl RangeServices {
     /// The first timeout of a range, of jobs or of the host.
     fn ranges_timeout(&self) -> Option<Instant> {
         let host = earlier(self.cx.host.as_ref().and_then(Host::next_timeout), self.jobs.next_timeout());
-        earlier(
-            earlier(host, self.blobs.next_timeout()),
-            earlier(self.inbox.next_timeout(&self.cx), self.retain.ranges_timeout()),
-        )
+        let ranges = earlier(self.inbox.next_timeout(&self.cx), self.retain.ranges_timeout());
+        earlier(earlier(host, self.blobs.next_timeout()), ranges)
     }
 
     fn update_metrics(&mut self) {
