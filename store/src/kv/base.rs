@@ -70,6 +70,11 @@ impl Scan {
         self.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(&self.from)
     }
 
+    /// Whether a page with this many bytes of keys and values has reached a limit.
+    pub(super) fn is_filled_by(&self, page: &Page, bytes: usize) -> bool {
+        !page.pairs.is_empty() && (page.pairs.len() >= self.limit || bytes >= self.bytes_max)
+    }
+
     /// Whether no key can be in it.
     pub fn is_void(&self) -> bool {
         self.to.as_ref().is_some_and(|to| *to <= self.from)

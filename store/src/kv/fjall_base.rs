@@ -31,7 +31,7 @@ use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 /// Snapshots are synced in steps of this size. So the log never waits behind one large sync, and a slow disk slows the
 /// senders down.
@@ -84,7 +84,7 @@ pub(super) struct Inner {
     resident_bytes: AtomicU64,
     /// Bytes of the checkpoints that are being written.
     committing_bytes: AtomicUsize,
-    pub(super) places: RwLock<HashMap<SpaceId, Place>>,
+    places: RwLock<HashMap<SpaceId, Place>>,
     next_generation: AtomicU64,
     /// Trees of deleted keyspaces that may still have files open.
     pub(super) deleted: Mutex<Vec<AnyTree>>,
@@ -133,7 +133,7 @@ fn make_empty(data: &DataDir, path: &Path) -> Result<(), KvError> {
     drop(database);
     keyspaces::sync(&unfinished)?;
     std::fs::rename(&unfinished, path).map_err(failed)?;
-    std::fs::File::open(data.path()).and_then(|dir| dir.sync_all()).map_err(failed)
+    crate::aside::sync(data.path()).map_err(failed)
 }
 
 fn keyspace_name(space: SpaceId, generation: u64) -> String {
@@ -259,6 +259,10 @@ impl Place {
 }
 
 impl Inner {
+    pub(super) fn places(&self) -> RwLockReadGuard<'_, HashMap<SpaceId, Place>> {
+        self.places.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Reads the catalog and drops keyspaces it does not name.
     fn recover(&self, forgets_lost: bool) -> Result<(), KvError> {
         let (mut places, mut named) = (Vec::new(), HashSet::new());
@@ -322,7 +326,7 @@ impl Inner {
     }
 
     pub(super) fn place(&self, space: SpaceId) -> Option<Place> {
-        self.places.read().unwrap_or_else(PoisonError::into_inner).get(&space).cloned()
+        self.places().get(&space).cloned()
     }
 
     fn fresh_place(&self, space: SpaceId) -> Result<Place, KvError> {
@@ -369,7 +373,7 @@ fn page(space: SpaceId, scan: &Scan, pairs: fjall::Iter) -> Result<Page, KvError
         if *key == *STATE_KEY {
             continue;
         }
-        if page.pairs.len() >= scan.limit.max(1) || bytes >= scan.bytes_max && !page.pairs.is_empty() {
+        if scan.is_filled_by(&page, bytes) {
             page.next = Some(key.to_vec());
             break;
         }
@@ -407,7 +411,7 @@ impl KvView for FjallView {
 
 impl KvBase for FjallBase {
     fn spaces(&self) -> Result<Vec<(SpaceId, SpaceState)>, KvError> {
-        let places = self.inner.places.read().unwrap_or_else(PoisonError::into_inner);
+        let places = self.inner.places();
         let mut spaces: Vec<_> = places.iter().map(|(space, place)| (*space, place.state.clone())).collect();
         bifro_core::sort::by_key(&mut spaces, |(space, _)| *space);
         Ok(spaces)
@@ -462,14 +466,7 @@ impl KvBase for FjallBase {
         self.inner.close_deleted();
         self.inner.database.persist(PersistMode::Buffer).map_err(complaint::failed)?;
         // Flushes and compactions make the notes invalid.
-        let places = Vec::from_iter(
-            self.inner
-                .places
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .values()
-                .map(|place| (place.unflushed.clone(), place.data.clone())),
-        );
+        let places = Vec::from_iter(self.inner.places().values().map(|it| (it.unflushed.clone(), it.data.clone())));
         places.iter().for_each(|(unflushed, data)| unflushed.note(data));
         self.inner.catalog_unflushed.note(&self.inner.catalog);
         let trees: u64 = places.iter().map(|(_, data)| resident_bytes(data)).sum();

@@ -12,7 +12,6 @@ use super::complaint;
 use super::error::KvError;
 use super::fjall_base::{Inner, Place};
 use fjall::{AbstractTree, Keyspace, PersistMode};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -50,7 +49,7 @@ impl Inner {
 
     /// Schedules a flush of the chosen spaces and of the catalog, for memtables larger than `above_bytes`.
     pub(super) fn flush(&self, is_chosen: fn(&Place) -> bool, above_bytes: u64) -> Result<(), KvError> {
-        let places = self.places.read().unwrap_or_else(PoisonError::into_inner);
+        let places = self.places();
         let chosen: Vec<_> = places.values().filter(|place| is_chosen(place)).map(|place| place.data.clone()).collect();
         drop(places);
         for keyspace in chosen.iter().chain([&self.catalog]) {

@@ -11,7 +11,6 @@ use super::unflushed::{Needed, UNFLUSHED};
 use crate::reading::ReadRate;
 use fjall::AbstractTree;
 use std::path::Path;
-use std::sync::PoisonError;
 
 /// The bytes of tables that a start reads. The background scan reads the rest.
 const START_BYTES_MAX: u64 = 256 << 20;
@@ -63,7 +62,7 @@ impl FjallBase {
     pub(crate) fn scan_files(&self, pace: &ReadRate) -> Option<KvError> {
         let path = &self.inner.path;
         let live = || {
-            let places = self.inner.places.read().unwrap_or_else(PoisonError::into_inner);
+            let places = self.inner.places();
             Vec::from_iter(places.values().map(|place| &place.data).chain([&self.inner.catalog]).cloned())
         };
         let find = |id| live().into_iter().find(|keyspace| keyspace.id() == id);

@@ -294,12 +294,9 @@ impl JobRunner {
     /// Runs the oldest waiting job, reads first, transfers last. False if there is none. With threads there mostly is
     /// none.
     pub fn step(&self) -> bool {
-        let job = self.queues.all().find_map(|queue| queue.jobs.pop());
-        let found = job.is_some();
-        if let Some(job) = job {
-            job.run(&*self.base, &self.queues);
-        }
-        found
+        let Some(job) = self.queues.all().find_map(|queue| queue.jobs.pop()) else { return false };
+        job.run(&*self.base, &self.queues);
+        true
     }
 
     /// Whether a job waits.

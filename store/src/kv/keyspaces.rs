@@ -14,7 +14,6 @@ use super::error::KvError;
 use super::{complaint, journal};
 use fjall::AbstractTree;
 use lsm_tree::{AnyTree, Guard, SequenceNumberCounter};
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 /// The base's subdirectory that holds all keyspaces.
@@ -86,6 +85,5 @@ pub(super) fn next_number(path: &Path) -> Result<u64, KvError> {
 /// # Errors
 /// An I/O error.
 pub(super) fn sync(path: &Path) -> Result<(), KvError> {
-    let synced = File::open(path.join(ALL)).and_then(|all| all.sync_all());
-    synced.map_err(|error| complaint::failed(error.into()))
+    crate::aside::sync(&path.join(ALL)).map_err(|error| complaint::failed(error.into()))
 }

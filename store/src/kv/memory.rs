@@ -61,7 +61,7 @@ fn page(map: &Map, scan: &Scan) -> Page {
     let to = scan.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     let (mut page, mut bytes) = (Page::default(), 0);
     for (key, value) in map.range::<[u8], _>((from, to)) {
-        if page.pairs.len() >= scan.limit.max(1) || bytes >= scan.bytes_max && !page.pairs.is_empty() {
+        if scan.is_filled_by(&page, bytes) {
             page.next = Some(key.to_vec());
             break;
         }
@@ -119,10 +119,7 @@ impl KvBase for MemoryBase {
     }
 
     fn view(&self, space: SpaceId) -> Result<Box<dyn KvView>, KvError> {
-        match self.lock().live.get(&space) {
-            Some(found) => Ok(Box::new(found.clone())),
-            None => Err(KvError::NoSuchSpace(space)),
-        }
+        Ok(Box::new(self.lock().live.get(&space).ok_or(KvError::NoSuchSpace(space))?.clone()))
     }
 
     fn install(&self, space: SpaceId) -> Result<Box<dyn KvInstall>, KvError> {

@@ -17,13 +17,10 @@ pub(super) fn merge(layers: [Option<&WriteBuffer>; 2], base: Page, scan: &Scan) 
         let [active, frozen] = &mut above;
         let keys = [active.peek().map(|(key, _)| *key), frozen.peek().map(|(key, _)| *key)];
         let next = keys.into_iter().flatten().chain(below.peek().map(|(key, _)| &**key)).min();
-        let Some(key) = next else { return page };
-        if visits >= VISITS_MAX
-            || page.pairs.len() >= scan.limit.max(1)
-            || bytes >= scan.bytes_max && !page.pairs.is_empty()
-        {
+        let Some(key) = next else { break };
+        if visits >= VISITS_MAX || scan.is_filled_by(&page, bytes) {
             page.next = Some(key.to_vec());
-            return page;
+            break;
         }
         let in_active = active.next_if(|(found, _)| *found == key);
         let in_frozen = frozen.next_if(|(found, _)| *found == key);
@@ -39,5 +36,5 @@ pub(super) fn merge(layers: [Option<&WriteBuffer>; 2], base: Page, scan: &Scan) 
             page.pairs.push((key, value));
         }
     }
-    unreachable!("the loop ends by return")
+    page
 }

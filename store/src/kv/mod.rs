@@ -56,7 +56,7 @@ pub use transfer::{InstallStep, KvSnapshot, Transfer};
 
 use crate::fatal::{Fatal, Wake};
 use bifro_core::time::Instant;
-use jobs::JobQueue;
+use jobs::{JobQueue, Work};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -138,7 +138,7 @@ impl KvShard {
     /// Removes a space from the base, after its queued jobs. Discard their results. Do not reopen the id before
     /// [`KvDone::dropped`] has confirmed the removal.
     pub fn drop_space(&self, space: KvSpace) {
-        space.push_drop();
+        space.push(Work::Drop);
     }
 
     /// Appends finished jobs to `out`, each for [`KvSpace::complete`] of its space.

@@ -243,7 +243,7 @@ impl KvSpace {
         self.reads.insert(request, (scans, priority));
     }
 
-    fn push(&self, work: Work) {
+    pub(super) fn push(&self, work: Work) {
         self.queue.push(self.id, work, self.commits.clone());
     }
 
@@ -308,15 +308,11 @@ impl KvSpace {
                 Outcome::Again
             }
             Ok(pages) => Outcome::Scanned { request, page: scans::join(self.layers(), pages, &read.0) },
-            Err(error) => self.failed_read(request, error),
+            Err(error) => {
+                self.metrics.kv_corruptions.add(matches!(error, KvError::Corrupt { .. }).into());
+                Outcome::Failed { request: Some(request), error }
+            }
         }
-    }
-
-    fn failed_read(&self, request: u64, error: KvError) -> Outcome {
-        if matches!(error, KvError::Corrupt { .. }) {
-            self.metrics.kv_corruptions.add(1);
-        }
-        Outcome::Failed { request: Some(request), error }
     }
 
     fn complete_commit(&mut self, result: Result<Option<KvSnapshot>, KvError>, commits: u64) -> Outcome {
@@ -345,10 +341,5 @@ impl KvSpace {
     /// Asks for [`KvBase::compact`](super::KvBase::compact) after the running checkpoint. There is no answer.
     pub fn compact(&self) {
         self.push(Work::Compact);
-    }
-
-    /// Asks for the space's removal from the base.
-    pub(super) fn push_drop(&self) {
-        self.push(Work::Drop);
     }
 }

@@ -19,7 +19,6 @@ use super::fjall_base::{Inner, Place, classify};
 use super::{complaint, record};
 use crate::wal::free_bytes;
 use fjall::{AbstractTree, Keyspace};
-use std::fs::File;
 
 /// It follows all keys of ranges, and scans skip it.
 pub(super) const STATE_KEY: &[u8] = b"\xff\xffstate";
@@ -53,7 +52,7 @@ impl Inner {
             _ if std::env::var("BIFRO_PLANTED").is_ok_and(|name| name == "IgnoreStateOfTable") => Ok(()),
             Some(state) if state.applied > place.state.applied => {
                 // The process may have been killed before it had synced the name of the table's version.
-                File::open(place.data.path())?.sync_all()?;
+                crate::aside::sync(place.data.path())?;
                 place.state = state;
                 self.commit_place(space, place, self.database.batch())
             }

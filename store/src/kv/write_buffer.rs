@@ -32,16 +32,13 @@ pub(super) struct WriteBuffer {
     bytes: usize,
 }
 
-/// Whether something below may have a key.
-pub(super) type Below = bool;
-
 fn cost(key: &[u8], slot: &Slot) -> usize {
     SLOT_BYTES + key.len() + slot.value().map_or(0, <[u8]>::len)
 }
 
 impl WriteBuffer {
-    /// Sets a key.
-    pub(super) fn put(&mut self, key: &[u8], value: &[u8], below: Below) {
+    /// Sets a key. `below` says whether a lower layer may have it.
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8], below: bool) {
         let slot = self.slots.entry(Key::from(key));
         let covers = match &slot {
             Entry::Occupied(old) => {
@@ -55,7 +52,7 @@ impl WriteBuffer {
     }
 
     /// Deletes a key. True if it annihilated a put.
-    pub(super) fn delete(&mut self, key: &[u8], below: Below) -> bool {
+    pub(super) fn delete(&mut self, key: &[u8], below: bool) -> bool {
         let slot = match self.slots.entry(Key::from(key)) {
             Entry::Occupied(old) => {
                 self.bytes -= cost(key, old.get());

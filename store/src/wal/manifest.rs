@@ -228,12 +228,10 @@ impl Manifest {
 
     fn write(&self) -> io::Result<()> {
         let mut state = self.state();
-        let (file, is_new) = match state.file.clone() {
-            Some(file) => (file, false),
-            None => (
-                OpenOptions::new().write(true).create(true).truncate(false).open(self.data.join(WITNESS))?.into(),
-                true,
-            ),
+        let is_new = state.file.is_none();
+        let file = match state.file.clone() {
+            Some(file) => file,
+            None => OpenOptions::new().write(true).create(true).truncate(false).open(self.data.join(WITNESS))?.into(),
         };
         file.write_all_at(&state.known.encode(), 0)?;
         state.file = Some(file.clone());

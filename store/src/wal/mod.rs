@@ -114,7 +114,7 @@ impl Wal {
         }
         // The engine syncs its first file, but not that file's name.
         for named_in in [&dir, data.path()] {
-            std::fs::File::open(named_in).and_then(|names| names.sync_all()).map_err(failed)?;
+            aside::sync(named_in).map_err(failed)?;
         }
         shared.set_open();
         let groups = recovered(&log);

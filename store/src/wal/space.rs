@@ -78,28 +78,27 @@ impl SpaceGauge {
     }
 
     /// Queries the file system. Keeps the estimate if that fails.
-    pub(super) fn refresh(&mut self) -> Space {
+    pub(super) fn refresh(&mut self) {
         if let Ok(free) = (self.probe)() {
             self.free = free;
             self.since_refresh = 0;
         }
-        self.update_state()
+        self.update_state();
     }
 
     /// Counts a write, and refreshes if enough has been written.
-    pub(super) fn wrote(&mut self, bytes: u64) -> Space {
+    pub(super) fn wrote(&mut self, bytes: u64) {
         self.since_refresh += bytes;
         self.free = self.free.saturating_sub(bytes);
         if self.since_refresh >= REFRESH_BYTES { self.refresh() } else { self.update_state() }
     }
 
-    fn update_state(&mut self) -> Space {
+    fn update_state(&mut self) {
         let limit = match self.state {
             Space::Ample => self.reserve,
             Space::Short => self.reserve + self.reserve / 32,
         };
         self.state = if self.free < limit { Space::Short } else { Space::Ample };
-        self.state
     }
 
     /// Whether `bytes` of entries, on top of `already` merged, may be written.

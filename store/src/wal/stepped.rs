@@ -130,9 +130,8 @@ impl Wal {
     /// Makes the current write durable, and notifies its ports.
     pub fn finish_write(&self) {
         self.cut_write(usize::MAX);
-        for Taken { mailbox, token, batch } in
-            self.steps.iter().flat_map(|steps| std::mem::take(&mut *locked(&steps.under_way)))
-        {
+        let written = self.steps.as_ref().map_or_default(|steps| std::mem::take(&mut *locked(&steps.under_way)));
+        for Taken { mailbox, token, batch } in written {
             mailbox.submitted_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
             mailbox.durable.store(token.0, Ordering::Release);
             (mailbox.wake)();

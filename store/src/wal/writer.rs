@@ -67,19 +67,8 @@ impl Writer {
         gauge: SpaceGauge,
         spans: Spans,
     ) -> Self {
-        let (mailboxes, taken, refused) = Default::default();
-        Self {
-            shared,
-            log,
-            manifest,
-            gauge,
-            refreshed_at: Instant::now(),
-            spans,
-            mailboxes,
-            taken,
-            refused,
-            merged: LogBatch::default(),
-        }
+        let (mailboxes, taken, refused, merged) = Default::default();
+        Self { shared, log, manifest, gauge, refreshed_at: Instant::now(), spans, mailboxes, taken, refused, merged }
     }
 
     /// The thread. Ends when asked to and nothing is queued, or when the log is dead.
@@ -301,7 +290,7 @@ fn add_step(
             added.expect("a write is far below the engine's limit of 2 GiB, and encoding into memory does not fail");
         }
         Operation::Put { group, record, value } => {
-            let added = merged.put(group.0, record_key(record.0), value.clone());
+            let added = merged.put(group.0, vec![b'r', record.0], value.clone());
             added.expect("our keys do not have the engine's internal prefix");
         }
         Operation::Compact { group, first_kept } => {
@@ -314,9 +303,4 @@ fn add_step(
         }
     }
     None
-}
-
-/// The engine's key of a record.
-pub(super) fn record_key(record: u8) -> Vec<u8> {
-    vec![b'r', record]
 }

@@ -49,10 +49,6 @@ impl Node {
         let (wal, mut groups) = Wal::stepped(&disk.log, wal, fatal);
         let mut inherited = Inherited::find(&wal, &mut groups)?;
         inherited.logs.extend(groups.into_iter().map(|found| (found.group, (Vec::new(), found))));
-        let (kv, cells) = (
-            KvEngine::stepped(Arc::new(disk.base.clone())),
-            Arc::new(StorageCells::new(wal.metrics(), disk.format.clone())),
-        );
         Ok(Self {
             scan: None,
             files: None,
@@ -61,8 +57,8 @@ impl Node {
             space,
             replication,
             inherited: Mutex::new(inherited),
-            cells,
-            kv,
+            cells: Arc::new(StorageCells::new(wal.metrics(), disk.format.clone())),
+            kv: KvEngine::stepped(Arc::new(disk.base.clone())),
             wal,
             dir: None,
         })

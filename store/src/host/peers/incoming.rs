@@ -191,11 +191,8 @@ impl Installs {
             self.last_request += 1;
             incoming.request = self.last_request;
             let finish = Some((incoming.meta.last.index.0, write_meta(Vec::new(), &incoming.meta)));
-            kv.install(
-                SpaceId(id.0),
-                incoming.request,
-                InstallStep { install: Some(install), pairs: Vec::new(), finish },
-            );
+            let step = InstallStep { install: Some(install), pairs: Vec::new(), finish };
+            kv.install(SpaceId(id.0), incoming.request, step);
         }
     }
 

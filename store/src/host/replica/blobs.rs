@@ -161,11 +161,8 @@ impl ReplicaBlobs {
                 return None;
             }
         }
-        let needed = self.request(
-            range,
-            Some(from),
-            entries_of(&message).iter().flat_map(pins_of).map(|(_, id)| Blob::pending(id)),
-        );
+        let blobs = entries_of(&message).iter().flat_map(pins_of).map(|(_, id)| Blob::pending(id));
+        let needed = self.request(range, Some(from), blobs);
         self.delayed_bytes += size_of_append(&message);
         self.ranges.entry(range).or_default().appends.push_back(Delayed { from, message, needed });
         None
