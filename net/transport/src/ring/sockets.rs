@@ -15,9 +15,10 @@ use std::num::NonZeroU16;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 /// The lifecycle state of a socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Life {
     /// In use.
+    #[default]
     Open,
     /// No more events; a send in flight may finish.
     Closing,
@@ -26,7 +27,7 @@ pub(super) enum Life {
 }
 
 /// One entry. Idle connections dominate, so its size is part of the broker's memory per connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Socket {
     /// The send in flight.
     pub(super) send: Option<Box<Sending>>,
@@ -51,21 +52,6 @@ pub(super) struct Socket {
 const _: () = assert!(size_of::<Socket>() <= 24);
 
 impl Socket {
-    const fn new(fd: Option<OwnedFd>, generation: u32) -> Self {
-        Self {
-            send: None,
-            fd,
-            generation,
-            life: Life::Open,
-            wanted: false,
-            paused: false,
-            armed: false,
-            cancelling: false,
-            ended: false,
-            recv_bytes_max: None,
-        }
-    }
-
     /// Whether a receive should be started now.
     pub(super) fn may_arm(&self) -> bool {
         self.life == Life::Open && self.wanted && !self.paused && !self.armed && !self.ended
@@ -98,13 +84,13 @@ impl Sockets {
         let index = self.vacant.pop().unwrap_or_else(|| {
             let index = u32::try_from(self.entries.len()).expect("bounded below");
             assert!(index <= INDEX_MAX, "the table of sockets is full");
-            self.entries.push(Socket::new(None, 0));
+            self.entries.push(Socket::default());
             index
         });
         let socket = &mut self.entries[index as usize];
         assert!(socket.fd.is_none() && socket.is_quiet());
         let generation = socket.generation;
-        *socket = Socket::new(Some(fd), generation);
+        *socket = Socket { fd: Some(fd), generation, ..Socket::default() };
         Slot { index, generation }
     }
 

@@ -157,10 +157,12 @@ impl Uring {
                 break;
             }
         }
+        if self.needs_enter() { self.submit(EnterFlags::GETEVENTS) } else { Ok(()) }
+    }
+
+    fn needs_enter(&mut self) -> bool {
         let queue = self.ring.submission();
-        let needed = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
-        drop(queue);
-        if needed { self.submit(EnterFlags::GETEVENTS) } else { Ok(()) }
+        !queue.is_empty() || queue.taskrun() || queue.cq_overflow()
     }
 
     fn submit(&mut self, flags: EnterFlags) -> io::Result<()> {
@@ -191,10 +193,7 @@ impl Uring {
 
     /// Whether [`Self::enter`] or [`Self::reap`] would find something to do.
     pub(super) fn has_work(&mut self) -> bool {
-        let queue = self.ring.submission();
-        let queued = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
-        drop(queue);
-        queued || !self.backlog.is_empty() || !self.ring.completion().is_empty()
+        self.needs_enter() || !self.backlog.is_empty() || !self.ring.completion().is_empty()
     }
 
     /// Submits queued requests and sleeps until a completion, a signal or `deadline` (relative to now).

@@ -170,13 +170,8 @@ impl Upgrade {
 
 /// `mqtt` if it is among the names offered [MQTT-6.0.0-3] [MQTT5-6.0.0-3], else the first older name that is.
 fn choose_subprotocol(headers: &HeaderMap) -> Option<&'static str> {
-    let offered = || {
-        let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).into_iter().filter_map(|line| line.to_str().ok());
-        lines.flat_map(|line| line.split(',')).map(str::trim)
-    };
-    let known = |name: &str| SUBPROTOCOLS.into_iter().find(|known| *known == name);
-    offered()
-        .find(|name| *name == SUBPROTOCOLS[0])
-        .or_else(|| offered().find(|name| known(name).is_some()))
-        .and_then(known)
+    let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).into_iter().filter_map(|line| line.to_str().ok());
+    let offered = lines.flat_map(|line| line.split(',')).map(str::trim);
+    let known = offered.filter_map(|name| SUBPROTOCOLS.into_iter().find(|known| *known == name));
+    known.min_by_key(|name| *name != SUBPROTOCOLS[0])
 }
