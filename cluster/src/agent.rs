@@ -175,8 +175,8 @@ type Request = Box<dyn FnOnce(&mut Agent) + Send>;
 pub struct Underlay {
     pub(crate) address: SocketAddr,
     pub(crate) handle: Handle,
-    pub(crate) leave: Option<oneshot::Sender<()>>,
-    pub(crate) thread: Option<JoinHandle<()>>,
+    pub(crate) leave: oneshot::Sender<()>,
+    pub(crate) thread: JoinHandle<()>,
 }
 
 impl Underlay {
@@ -191,13 +191,9 @@ impl Underlay {
     }
 
     /// Announces that this node leaves, and stops the thread.
-    pub fn leave(mut self) {
-        if let Some(leave) = self.leave.take() {
-            let _ = leave.send(());
-        }
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
+    pub fn leave(self) {
+        let _ = self.leave.send(());
+        let _ = self.thread.join();
     }
 }
 

@@ -59,12 +59,13 @@ impl Calls {
 impl Links {
     /// Sends a request to a node, once, and waits for the answer.
     pub(crate) async fn call(&self, to: &Announcement, request: &[u8], within: Duration) -> Option<Vec<u8>> {
-        let exchange = async {
+        let call = async {
             let connection = self.connection_for_calls(to).await?;
             let frame = frame::wrap(Kind::Call, &[&to.id.0.to_le_bytes(), request].concat());
-            exchange(&connection, &frame).await
+            let answer = exchange(&connection, &frame, CALL_BYTES_MAX).await.ok()?;
+            frame::unwrap(Kind::CallAnswer, &answer).map(<[u8]>::to_vec)
         };
-        let answer = timeout(within, exchange).await;
+        let answer = timeout(within, call).await;
         if answer.is_err() {
             // After a cut, QUIC's back-off could keep this connection silent for many seconds more.
             self.calls().connections().remove(&to.id);
@@ -90,10 +91,10 @@ impl Links {
     }
 }
 
-async fn exchange(connection: &Connection, frame: &[u8]) -> Option<Vec<u8>> {
-    let (mut send, mut receive) = connection.open_bi().await.ok()?;
-    send.write_all(frame).await.ok()?;
-    send.finish().ok()?;
-    let answer = receive.read_to_end(CALL_BYTES_MAX).await.ok()?;
-    frame::unwrap(Kind::CallAnswer, &answer).map(<[u8]>::to_vec)
+/// Sends `frame` on a stream of its own, and reads an answer of at most `bytes_max`.
+pub(crate) async fn exchange(connection: &Connection, frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, String> {
+    let (mut send, mut receive) = connection.open_bi().await.map_err(|error| error.to_string())?;
+    send.write_all(frame).await.map_err(|error| error.to_string())?;
+    send.finish().map_err(|error| error.to_string())?;
+    receive.read_to_end(bytes_max).await.map_err(|error| error.to_string())
 }

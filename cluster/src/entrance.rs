@@ -3,7 +3,7 @@
 
 use crate::agent::{Agent, Inputs, Settings, Underlay};
 use crate::claiming::Claimant;
-use crate::discovery::Discovery;
+use crate::discovery::discover;
 use crate::error::{ClaimError, FoundingError, UnderlayError};
 use crate::founding::{Founder, Founding};
 use crate::links::{Links, Ports};
@@ -110,7 +110,7 @@ impl Entrance {
             }
             None => {
                 drop((asked, called));
-                let discovery = Discovery::new(&at).run(links.clone());
+                let discovery = discover(at.id, [at.advertised, at.bound], at.seeds.clone(), links.clone());
                 // The receiver is dropped only when the process exits.
                 runtime.spawn(async move { drop(known_sender.send(Ok(discovery.await))) });
             }
@@ -165,6 +165,6 @@ impl Entrance {
         let (agent, inputs, handle, leave) = Agent::new(&self.at, self.links, self.runtime, self.messages, settings);
         // Fails only if the underlay's thread has already stopped.
         let _ = self.join.send((agent, inputs));
-        Underlay { address: self.at.bound, handle, leave: Some(leave), thread: Some(self.thread) }
+        Underlay { address: self.at.bound, handle, leave, thread: self.thread }
     }
 }

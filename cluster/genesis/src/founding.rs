@@ -208,28 +208,23 @@ impl Founding {
         let answer = match (&self.ledger.decided, question) {
             (Some(value), _) => Answer::Decided(value.clone()),
             (None, Question::Ask) => Answer::Undecided,
+            (None, Question::Prepare { ballot } | Question::Accept { vote: Vote { ballot, .. } })
+                if ballot < self.ledger.promised =>
+            {
+                Answer::Refused { promised: self.ledger.promised }
+            }
             (None, Question::Prepare { ballot }) => {
-                self.round = self.round.max(ballot.round);
-                if ballot < self.ledger.promised {
-                    Answer::Refused { promised: self.ledger.promised }
-                } else {
-                    self.promise(ballot, now);
-                    Answer::Promise { ballot, accepted: self.ledger.accepted.clone() }
-                }
+                self.promise(ballot, now);
+                Answer::Promise { ballot, accepted: self.ledger.accepted.clone() }
             }
             (None, Question::Accept { vote }) => {
-                self.round = self.round.max(vote.ballot.round);
-                if vote.ballot < self.ledger.promised {
-                    Answer::Refused { promised: self.ledger.promised }
-                } else {
-                    let ballot = vote.ballot;
-                    self.promise(ballot, now);
-                    if self.ledger.accepted.as_ref() != Some(&vote) {
-                        self.ledger.accepted = Some(vote);
-                        self.persist();
-                    }
-                    Answer::Accepted { ballot }
+                let ballot = vote.ballot;
+                self.promise(ballot, now);
+                if self.ledger.accepted.as_ref() != Some(&vote) {
+                    self.ledger.accepted = Some(vote);
+                    self.persist();
                 }
+                Answer::Accepted { ballot }
             }
         };
         let reply = Reply { from: self.me, answer };
@@ -318,6 +313,7 @@ impl Founding {
             return;
         }
         debug_assert!(ballot > self.ledger.promised, "a promise is for ever");
+        self.round = self.round.max(ballot.round);
         self.ledger.promised = ballot;
         self.persist();
         if ballot.node != self.me.0 && !matches!(self.phase, Phase::Confirming { .. } | Phase::Established) {

@@ -125,22 +125,9 @@ impl Seats {
 
     pub(crate) fn waiting(&self, me: NodeId, now: Instant, freshness: Duration) -> Waiting {
         let present = self.present(me, now, freshness);
-        let (mut missing, mut without_vote) = (Vec::new(), Vec::new());
-        for (at, (_, reply)) in self.0.iter().enumerate() {
-            if present.has(at) {
-                continue;
-            }
-            match reply.is_some_and(|reply| now.since(reply.at) < freshness) {
-                true => without_vote.push(at),
-                false => missing.push(at),
-            }
-        }
-        Waiting {
-            reachable: present.nodes().len(),
-            seeds: self.0.len(),
-            is_seed: self.contains_me(),
-            missing,
-            without_vote,
-        }
+        let has_replied = |&at: &usize| self.0[at].1.is_some_and(|reply| now.since(reply.at) < freshness);
+        let (without_vote, missing) = (0..self.0.len()).filter(|&at| !present.has(at)).partition(has_replied);
+        let reachable = present.nodes().len();
+        Waiting { reachable, seeds: self.0.len(), is_seed: self.contains_me(), missing, without_vote }
     }
 }

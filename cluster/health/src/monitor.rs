@@ -2,8 +2,7 @@
 
 use crate::case::Case;
 use crate::diagnosis::{self, Baseline};
-use crate::limits::PAUSES_MAX;
-use crate::limits::{ALONE_AFTER, FRESH_ROUNDS, OPINIONS, ROUND_MIN, SILENT_ROUNDS, UNLED_ROUNDS};
+use crate::limits::{ALONE_AFTER, FRESH_ROUNDS, OPINIONS, PAUSES_MAX, ROUND_MIN, SILENT_ROUNDS, UNLED_ROUNDS};
 use crate::message::{Complaint, Message, Opinion, Process, Pulse, Report};
 use crate::probes::{Evidence, Probes};
 use crate::roster::Roster;

@@ -1,7 +1,7 @@
 //! Genesis requests and calls. Each has a stream of its own, on a connection that carries no membership messages.
 
 use super::{Links, NoLink};
-use crate::calls::{CALL_BYTES_MAX, CALLS_MAX};
+use crate::calls::{CALL_BYTES_MAX, CALLS_MAX, exchange};
 use crate::frame::{self, Kind};
 use crate::hello::Standing;
 use bifro_genesis::{Answer, Question, Reply, wire};
@@ -34,13 +34,8 @@ impl Links {
         let made = made.map_or_else(|_| Err("no answer".to_owned()), |made| made.map_err(NoLink::into_text));
         let (connection, _) = made.inspect_err(|_| self.0.metrics.connects_failed.add(1))?;
         let frame = frame::wrap(Kind::Question, &wire::encode_question(question));
-        let exchange = timeout(QUESTION, async {
-            let (mut send, mut receive) = connection.open_bi().await.map_err(|error| error.to_string())?;
-            send.write_all(&frame).await.map_err(|error| error.to_string())?;
-            send.finish().map_err(|error| error.to_string())?;
-            receive.read_to_end(QUESTION_BYTES).await.map_err(|error| error.to_string())
-        });
-        let reply = exchange.await.unwrap_or_else(|_| Err("no answer".to_owned()));
+        let reply = timeout(QUESTION, exchange(&connection, &frame, QUESTION_BYTES)).await;
+        let reply = reply.unwrap_or_else(|_| Err("no answer".to_owned()));
         connection.close(VarInt::from_u32(0), b"answered");
         let reply = frame::unwrap(Kind::Reply, &reply?).and_then(wire::decode_reply);
         reply.ok_or_else(|| "its answer cannot be read: check that the versions of the nodes are compatible".to_owned())

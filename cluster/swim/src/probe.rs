@@ -185,15 +185,11 @@ impl Swim {
 
     fn end_relays(&mut self, now: Instant) {
         self.prober.relays.retain(|_, relay| relay.end > now);
-        let late: Vec<u64> = (self.prober.relays.iter())
-            .filter(|(_, relay)| relay.nack_at.is_some_and(|at| at <= now))
-            .map(|(&own, _)| own)
+        let late: Vec<_> = (self.prober.relays.iter_mut())
+            .filter_map(|(_, relay)| relay.nack_at.take_if(|at| *at <= now).map(|_| (relay.origin, relay.seq)))
             .collect();
-        for own in late {
-            let Some(relay) = self.prober.relays.get_mut(&own) else { continue };
-            relay.nack_at = None;
-            let (origin, seq) = (relay.origin, relay.seq);
-            self.send(Some(origin.0), origin.1, Body::Nack { seq });
+        for ((origin, address), seq) in late {
+            self.send(Some(origin), address, Body::Nack { seq });
         }
     }
 }

@@ -94,15 +94,6 @@ impl Records {
         let oldest = gone.min_by_key(|(_, (version, _))| *version).map(|(key, _)| key.clone());
         oldest.is_some_and(|oldest| self.0.remove(&oldest).is_some())
     }
-
-    fn all(&self) -> Vec<Record> {
-        let record = |(key, (version, text)): (&Key, &(Version, String))| Record {
-            key: key.clone(),
-            version: *version,
-            text: text.clone(),
-        };
-        self.0.iter().map(record).collect()
-    }
 }
 
 impl Swim {
@@ -127,7 +118,8 @@ impl Swim {
 
     /// All records, in the order of their keys.
     pub fn records(&self) -> Vec<Record> {
-        self.records.all()
+        let records = self.records.0.clone().into_iter();
+        records.map(|(key, (version, text))| Record { key, version, text }).collect()
     }
 
     /// Merges received records, and forwards the new ones.

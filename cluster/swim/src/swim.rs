@@ -465,16 +465,10 @@ impl Swim {
     }
 
     fn reports(&self) -> Vec<Report> {
-        let me = Report { announcement: self.me.clone(), status: self.own_status() };
-        let others = self
-            .members
-            .values()
-            .map(|member| Report { announcement: member.announcement.clone(), status: member.status });
-        core::iter::once(me).chain(others).collect()
-    }
-
-    fn own_status(&self) -> Status {
-        if self.phase == Phase::Leaving { Status::Left } else { Status::Alive }
+        let status = if self.phase == Phase::Leaving { Status::Left } else { Status::Alive };
+        let me = Report { announcement: self.me.clone(), status };
+        let report = |member: &Member| Report { announcement: member.announcement.clone(), status: member.status };
+        core::iter::once(me).chain(self.members.values().map(report)).collect()
     }
 
     /// A hash of the present members' ids and incarnations, and of the records. It ignores suspicions.
