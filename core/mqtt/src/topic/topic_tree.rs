@@ -108,15 +108,23 @@ impl<V> TopicTree<V> {
         steps_max: usize,
         mut found: impl FnMut(&Arc<Message>, &V) -> ControlFlow<()>,
     ) -> Option<String> {
-        let mut walk = Walk::new(self, filter, from);
+        let mut target = String::new();
+        first_candidate(filter, &mut target);
+        // The topics not looked at yet, without those that cannot match.
+        let mut ahead = self.range_from(from.max(target.as_str()));
         for _ in 0..steps_max {
-            match walk.step() {
-                Look::Match(key, value) if found(key, value).is_break() => break,
-                Look::Match(..) | Look::Other => {}
-                Look::End => return None,
+            let (ByTopic(key), value) = ahead.next()?;
+            match step(filter, key.topic(), &mut target) {
+                Outcome::Match if found(key, value).is_break() => break,
+                Outcome::Match => {}
+                // Often the next topic is the candidate, and no search is needed.
+                Outcome::Seek
+                    if ahead.clone().next().is_none_or(|(next, _)| next.0.topic_bytes() >= target.as_bytes()) => {}
+                Outcome::Seek => ahead = self.range_from(&target),
+                Outcome::End => return None,
             }
         }
-        walk.ahead.next().map(|(next, _)| String::from(next.0.topic()))
+        ahead.next().map(|(next, _)| String::from(next.0.topic()))
     }
 
     fn range_from(&self, from: &str) -> Range<'_, ByTopic, V> {
@@ -127,46 +135,5 @@ impl<V> TopicTree<V> {
 impl<V> Default for TopicTree<V> {
     fn default() -> Self {
         Self { topics: BTreeMap::new() }
-    }
-}
-
-/// What one step of a [`Walk`] saw.
-enum Look<'t, V> {
-    Match(&'t Arc<Message>, &'t V),
-    /// A topic that does not match.
-    Other,
-    /// No match is left.
-    End,
-}
-
-/// A walk over the topics that match a filter.
-struct Walk<'t, 'f, V> {
-    tree: &'t TopicTree<V>,
-    filter: &'f str,
-    /// The topics not looked at yet, without those that cannot match.
-    ahead: Range<'t, ByTopic, V>,
-    target: String,
-}
-
-impl<'t, 'f, V> Walk<'t, 'f, V> {
-    fn new(tree: &'t TopicTree<V>, filter: &'f str, from: &str) -> Self {
-        let mut target = String::new();
-        first_candidate(filter, &mut target);
-        Self { tree, filter, ahead: tree.range_from(from.max(target.as_str())), target }
-    }
-
-    /// Looks at one topic.
-    fn step(&mut self) -> Look<'t, V> {
-        let Some((ByTopic(key), value)) = self.ahead.next() else { return Look::End };
-        match step(self.filter, key.topic(), &mut self.target) {
-            Outcome::Match => return Look::Match(key, value),
-            Outcome::End => return Look::End,
-            Outcome::Seek => {}
-        }
-        // Often the next topic is the candidate, and no search is needed.
-        if self.ahead.clone().next().is_some_and(|(next, _)| next.0.topic_bytes() < self.target.as_bytes()) {
-            self.ahead = self.tree.range_from(&self.target);
-        }
-        Look::Other
     }
 }
