@@ -22,44 +22,31 @@ const TOPIC_BYTES_MIN: usize = 6;
 /// Both tables of a connection that uses any.
 #[derive(Debug, Default)]
 pub(super) struct Aliases {
-    pub(super) inbound: InboundAliases,
+    /// Aliases the client has set.
+    inbound: HashMap<u16, Rc<str>>,
     /// None if the client or the server wants none.
     pub(super) outbound: Option<OutboundAliases>,
 }
 
 impl Aliases {
-    /// Bytes on the heap, roughly.
-    pub(super) fn memory_bytes(&self) -> usize {
-        size_of::<Self>()
-            + self.inbound.memory_bytes()
-            + self.outbound.as_ref().map_or(0, OutboundAliases::memory_bytes)
-    }
-}
-
-/// Aliases the client has set.
-#[derive(Debug, Default)]
-pub(super) struct InboundAliases {
-    topics: HashMap<u16, Rc<str>>,
-}
-
-impl InboundAliases {
-    /// Lets `alias` stand for `topic` from now on.
-    pub(super) fn set(&mut self, alias: u16, topic: &str) {
-        match self.topics.get_mut(&alias) {
-            Some(known) if **known == *topic => {}
-            Some(known) => *known = topic.into(),
-            None => drop(self.topics.insert(alias, topic.into())),
+    /// Lets the client's `alias` stand for `topic` from now on.
+    pub(super) fn set_inbound(&mut self, alias: u16, topic: &str) {
+        if self.inbound.get(&alias).is_none_or(|known| **known != *topic) {
+            self.inbound.insert(alias, topic.into());
         }
     }
 
-    /// What `alias` stands for.
-    pub(super) fn find(&self, alias: u16) -> Option<Rc<str>> {
-        self.topics.get(&alias).cloned()
+    /// What the client's `alias` stands for.
+    pub(super) fn find_inbound(&self, alias: u16) -> Option<Rc<str>> {
+        self.inbound.get(&alias).cloned()
     }
 
     /// Bytes on the heap, roughly.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.topics.capacity() * size_of::<(u16, Rc<str>)>() + self.topics.values().map(|t| t.len() + 16).sum::<usize>()
+        size_of::<Self>()
+            + self.inbound.capacity() * size_of::<(u16, Rc<str>)>()
+            + self.inbound.values().map(|topic| topic.len() + 16).sum::<usize>()
+            + self.outbound.as_ref().map_or(0, OutboundAliases::memory_bytes)
     }
 }
 
@@ -146,14 +133,8 @@ impl OutboundAliases {
         false
     }
 
-    /// The highest alias the client can have seen.
-    pub(super) const fn highest(&self) -> usize {
-        self.entries.len()
-    }
-
-    /// The most aliases it may use.
-    pub(super) const fn limit(&self) -> u16 {
-        self.limit
+    pub(super) fn validate(&self) {
+        assert!(self.entries.len() <= usize::from(self.limit), "no alias above the client's maximum");
     }
 
     /// Bytes on the heap, roughly.

@@ -81,15 +81,11 @@ impl Session {
             return self.fail(cx, Violation::ReAuthRefused, out);
         }
         let mut client = ClientInfo {
-            tenant: before.tenant.clone(),
             user: grant.user,
-            client_id: before.client_id.clone(),
-            version: before.version,
-            transport: before.transport,
-            peer: before.peer,
             rules: grant.rules.into(),
             expires_at: grant.expires_at,
             credentials: grant.credentials,
+            ..ClientInfo::clone(before)
         };
         cx.authorizer.attach(&mut client, &grant.attributes);
         let client = Arc::new(client);

@@ -67,7 +67,7 @@ impl Session {
         let question = match packet {
             _ if !self.is_connected() => return None,
             Packet::Publish(publish) => {
-                let aliased = || self.aliases.as_ref()?.inbound.find(publish.properties.topic_alias?);
+                let aliased = || self.aliases.as_ref()?.find_inbound(publish.properties.topic_alias?);
                 let aliased = publish.topic.is_empty().then(aliased).flatten();
                 let topic = cx.target_of(aliased.as_deref().unwrap_or(publish.topic));
                 (is_open(Action::Publish, topic) && check_name(topic, &limits).is_ok())

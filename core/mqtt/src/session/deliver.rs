@@ -425,12 +425,8 @@ impl Session {
             let Kept { message, shared, .. } = *message.kept?;
             Some((message, shared?))
         });
-        for (message, shared) in sent {
-            out.effects.push(Effect::Redeliver { filter: shared.filter.clone(), group: shared.group.clone(), message });
-        }
-        for queued in outbound.queue.into_items() {
-            let Some(shared) = queued.shared.filter(|_| queued.qos != QoS::AtMostOnce) else { continue };
-            let message = queued.message;
+        let unsent = outbound.queue.into_items().filter(|queued| queued.qos != QoS::AtMostOnce);
+        for (message, shared) in sent.chain(unsent.filter_map(|queued| Some((queued.message, queued.shared?)))) {
             out.effects.push(Effect::Redeliver { filter: shared.filter.clone(), group: shared.group.clone(), message });
         }
     }

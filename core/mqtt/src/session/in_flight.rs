@@ -94,14 +94,8 @@ impl Kept {
         shared: Option<Rc<Shared>>,
         now: Instant,
     ) -> Self {
-        Self {
-            message,
-            shared,
-            retain: delivery.retain,
-            subscription_ids: delivery.subscription_ids.into(),
-            sent_at: now,
-            resends: 0,
-        }
+        let subscription_ids = delivery.subscription_ids.into();
+        Self { message, shared, retain: delivery.retain, subscription_ids, sent_at: now, resends: 0 }
     }
 }
 

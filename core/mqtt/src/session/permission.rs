@@ -35,8 +35,7 @@ impl PermissionCache {
         self.entries.get_mut(topic)
     }
 
-    /// Lets `read` look up or fill in a verdict. Calls `on_new` for a topic that is not in the cache, so its work
-    /// costs later messages nothing.
+    /// Lets `read` look up or fill in a verdict.
     #[inline(always)]
     fn with<T>(&mut self, topic: &str, read: impl FnOnce(&mut Verdicts) -> T) -> T {
         if let Some(verdicts) = self.get_mut(topic) {

@@ -26,7 +26,7 @@ impl Session {
             requests.validate();
         }
         if let Some(aliases) = self.aliases.as_deref().and_then(|aliases| aliases.outbound.as_ref()) {
-            assert!(aliases.highest() <= usize::from(aliases.limit()), "no alias above the client's maximum");
+            aliases.validate();
         }
         match self.stage {
             Stage::Connected(_) => {

@@ -56,12 +56,7 @@ impl Will {
         size_of::<Self>() + self.topic.len() + self.properties.len() + self.payload.len()
     }
 
-    /// The message that is published at `at`.
-    fn message(&self, publisher: PublisherKey, at: Instant) -> Arc<Message> {
-        self.message_expiring(publisher, self.expiry_s.map(|s| at + Duration::from_secs(s.into())))
-    }
-
-    fn message_expiring(&self, publisher: PublisherKey, expiry_at: Option<Instant>) -> Arc<Message> {
+    fn message(&self, publisher: PublisherKey, expiry_at: Option<Instant>) -> Arc<Message> {
         let plain = MessageView::new(&self.topic, &self.payload, self.qos, publisher); // [MQTT-3.1.2-9]
         // [MQTT-3.1.2-16] [MQTT-3.1.2-17]
         let view = MessageView { properties: &self.properties, retain: self.retain, expiry_at, ..plain };
@@ -111,7 +106,7 @@ impl Session {
         let will = self.will.as_deref()?;
         let expiry = will.expiry_s.map(|s| Duration::from_secs(s.into()));
         let delay = Duration::from_secs(will.delay_s.min(self.expiry_s).into());
-        let message = will.message_expiring(self.publisher, None);
+        let message = will.message(self.publisher, None);
         Some(FutureWill { delay, expiry, message })
     }
 
@@ -131,7 +126,8 @@ impl Session {
         }
         // [MQTT5-3.1.3-9]: after the delay, or when the session ends, whichever comes first.
         let delay = Duration::from_secs(will.delay_s.min(outlives_s).into());
-        let message = will.message(self.publisher, cx.now + delay);
+        let expiry_at = will.expiry_s.map(|s| cx.now + delay + Duration::from_secs(s.into()));
+        let message = will.message(self.publisher, expiry_at);
         if !delay.is_zero() {
             return Some((delay, message));
         }
