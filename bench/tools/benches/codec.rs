@@ -4,7 +4,7 @@ use bifro_core::client::Version;
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::time::Instant;
-use bifro_mqtt::codec::{DecodeOptions, Fanout, FanoutScratch, PublishSpec, decode, encode};
+use bifro_mqtt::codec::{DecodeOptions, Fanout, PublishSpec, decode, encode};
 use bifro_mqtt::packet::{
     Ack, Connect, Packet, PacketId, Publish, PublishProperties, Subscribe, SubscribeFilter, SubscribeFilters,
 };
@@ -90,7 +90,7 @@ fn codec(criterion: &mut Criterion) {
 
 fn fanout(criterion: &mut Criterion) {
     let view = MessageView::new("building/7/floor/3/room/12/temperature", PAYLOAD, QoS::AtLeastOnce, PublisherKey(1));
-    let mut scratch = FanoutScratch::default();
+    let mut scratch = Vec::new();
     let mut wire = Wire::default();
     let mut group = criterion.benchmark_group("fanout/100 subscribers");
     group.throughput(Throughput::Elements(SUBSCRIBERS));
@@ -98,7 +98,8 @@ fn fanout(criterion: &mut Criterion) {
         group.bench_function(name, |b| {
             b.iter(|| {
                 wire.clear();
-                let mut fanout = Fanout::with_scratch(view, None, Instant::from_micros(1), &mut scratch);
+                let mut fanout =
+                    Fanout::with_scratch(view, None, Instant::from_micros(1), std::mem::take(&mut scratch));
                 for number in 1..=SUBSCRIBERS {
                     let packet_id = (qos != QoS::AtMostOnce).then(|| PacketId::new(number as u16)).flatten();
                     let spec = PublishSpec {
@@ -113,6 +114,7 @@ fn fanout(criterion: &mut Criterion) {
                     };
                     black_box(fanout.append(&spec, &mut wire));
                 }
+                scratch = fanout.into_scratch();
             });
         });
     }

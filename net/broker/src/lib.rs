@@ -74,11 +74,10 @@ mod tests;
 pub use admin::AdminCommand;
 pub use admin::connections::{ClientAction, ClientReport, Disconnection, SubscriptionChange};
 pub use admin::messages::Receivers;
-pub use bifro_process::{Bans, EventSink, QueueHooks, RevokedUsers};
-pub use bifro_process::{BrokerSettings, ListenerSettings};
-pub use bifro_process::{ConnectionTerms, Observed, Observer, Observers};
-pub use bifro_process::{LargeWindow, StoredMemory};
-pub use bifro_process::{TenantPolicy, TenantRegistry};
+pub use bifro_process::{
+    Bans, BrokerSettings, ConnectionTerms, EventSink, LargeWindow, ListenerSettings, Observed, Observer, Observers,
+    QueueHooks, RevokedUsers, StoredMemory, TenantPolicy, TenantRegistry,
+};
 pub use broker::commands::{Command, RangeReply, Reload};
 pub use broker::{Broker, BrokerParts};
 pub use clients::conn::{RingOp, Traffic};

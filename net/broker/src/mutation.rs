@@ -71,26 +71,19 @@ mutations! {
     StopWithConnections,
 }
 
-#[cfg(feature = "mutations")]
 thread_local! {
     static PLANTED: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
 }
 
-#[cfg(feature = "mutations")]
 impl Mutation {
     /// Plants a mistake, or none, in all brokers of this thread.
+    #[cfg(feature = "mutations")]
     pub fn plant(mutation: Option<Self>) {
         PLANTED.set(mutation);
     }
 
+    #[inline]
     pub(super) fn is_planted(self) -> bool {
-        PLANTED.get() == Some(self)
-    }
-}
-
-#[cfg(not(feature = "mutations"))]
-impl Mutation {
-    pub(super) const fn is_planted(self) -> bool {
-        false
+        cfg!(feature = "mutations") && PLANTED.get() == Some(self)
     }
 }

@@ -74,34 +74,6 @@ impl PublishSpec<'_> {
 /// Kinds of plain copies.
 const KINDS: usize = 4;
 
-/// A buffer that a shard reuses for all fan-outs, to avoid allocations.
-#[derive(Debug, Default)]
-pub struct FanoutScratch {
-    bytes: Vec<u8>,
-}
-
-#[derive(Debug)]
-enum Scratch<'m> {
-    Own(FanoutScratch),
-    Lent(&'m mut FanoutScratch),
-}
-
-impl Scratch<'_> {
-    const fn bytes(&self) -> &Vec<u8> {
-        match self {
-            Self::Own(scratch) => &scratch.bytes,
-            Self::Lent(scratch) => &scratch.bytes,
-        }
-    }
-
-    const fn bytes_mut(&mut self) -> &mut Vec<u8> {
-        match self {
-            Self::Own(scratch) => &mut scratch.bytes,
-            Self::Lent(scratch) => &mut scratch.bytes,
-        }
-    }
-}
-
 /// The cache state of one kind of plain copy.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -140,15 +112,14 @@ pub struct Fanout<'m> {
     owned: Option<Cow<'m, Arc<Message>>>,
     now: Instant,
     kinds: [Kind; KINDS],
-    scratch: Scratch<'m>,
+    scratch: Vec<u8>,
 }
 
 impl<'m> Fanout<'m> {
     /// A fan-out of `view`. `now` fixes the remaining expiry.
     #[inline]
     pub const fn new(view: MessageView<'m>, now: Instant) -> Self {
-        let scratch = Scratch::Own(FanoutScratch { bytes: Vec::new() });
-        Self { view, owned: None, now, kinds: [Kind::Unseen; KINDS], scratch }
+        Self { view, owned: None, now, kinds: [Kind::Unseen; KINDS], scratch: Vec::new() }
     }
 
     /// A fan-out of a message that the broker owns already.
@@ -163,11 +134,16 @@ impl<'m> Fanout<'m> {
         view: MessageView<'m>,
         owned: Option<&'m Arc<Message>>,
         now: Instant,
-        scratch: &'m mut FanoutScratch,
+        mut scratch: Vec<u8>,
     ) -> Self {
-        scratch.bytes.clear();
-        let owned = owned.map(Cow::Borrowed);
-        Self { view, owned, now, kinds: [Kind::Unseen; KINDS], scratch: Scratch::Lent(scratch) }
+        scratch.clear();
+        Self { view, owned: owned.map(Cow::Borrowed), now, kinds: [Kind::Unseen; KINDS], scratch }
+    }
+
+    /// The buffer, for the next fan-out to reuse.
+    #[inline]
+    pub fn into_scratch(self) -> Vec<u8> {
+        self.scratch
     }
 
     /// Switches to the next message, which differs only in its payload.
@@ -175,7 +151,7 @@ impl<'m> Fanout<'m> {
         self.view.payload = payload;
         self.owned = None;
         self.kinds = [Kind::Unseen; KINDS];
-        self.scratch.bytes_mut().clear();
+        self.scratch.clear();
     }
 
     /// The owned message, allocated on the first call.
@@ -247,7 +223,7 @@ impl<'m> Fanout<'m> {
             return false;
         }
         let packet_at = wire.bytes.len();
-        wire.bytes.extend_from_slice(&self.scratch.bytes()[kept]);
+        wire.bytes.extend_from_slice(&self.scratch[kept]);
         wire.bytes[packet_at] = spec.first_byte();
         if let Some(id) = spec.packet_id {
             wire.bytes[packet_at + id_at..][..2].copy_from_slice(&id.get().to_be_bytes());
@@ -265,10 +241,9 @@ impl<'m> Fanout<'m> {
             return;
         }
         let id_at = 1 + varint_len(lengths.remaining) + 2 + self.view.topic.len();
-        let scratch = self.scratch.bytes_mut();
-        let start = scratch.len();
-        scratch.extend_from_slice(packet);
-        self.kinds[spec.kind()] = Kind::Kept { start: place(start), end: place(scratch.len()), id_at: place(id_at) };
+        let start = place(self.scratch.len());
+        self.scratch.extend_from_slice(packet);
+        self.kinds[spec.kind()] = Kind::Kept { start, end: place(self.scratch.len()), id_at: place(id_at) };
     }
 
     /// Encodes onto the wire, if the subscriber accepts that much.

@@ -21,7 +21,7 @@ pub(crate) mod writer;
 pub use ack::{AckKind, PLAIN_ACK_BYTES, encode_ack, encode_ping_resp, plain_pubacks};
 pub use burst::Burst;
 pub use error::DecodeError;
-pub use fanout::{Fanout, FanoutScratch, PublishSpec};
+pub use fanout::{Fanout, PublishSpec};
 pub use header::{PacketType, packet_len};
 pub use publish::OversizePublish;
 

@@ -333,7 +333,7 @@ impl Session {
             self.flags.set(Flag::HoldsConnection, false);
             cx.tenant.quota.release(Resource::TotalConnections, 1);
         }
-        self.release_subscriptions(cx);
+        self.subscriptions().for_each(|(full, _)| self.release_subscription(cx, full));
     }
 }
 

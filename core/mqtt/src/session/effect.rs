@@ -2,6 +2,7 @@
 
 use super::PublishToken;
 use crate::packet::PacketId;
+use crate::reason::Reason;
 use crate::topic::SYS_PREFIX;
 use crate::wire::Wire;
 use alloc::boxed::Box;
@@ -18,8 +19,6 @@ use bifro_core::ports::{AttachTerms, DetachState, GroupName, InHand, InboxReques
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use core::net::SocketAddr;
-
-use crate::reason::Reason;
 
 /// What every call needs to know.
 #[derive(Clone, Copy, Debug)]
@@ -167,7 +166,7 @@ pub enum Effect {
     Authenticate(Box<AuthRequest>),
     /// The identity is established: from here on `Cx::tenant` is this tenant's. The driver interns the tenant named in
     /// the grant and answers at once with [`Session::handle_identified`](super::Session::handle_identified).
-    Identify(Box<Identity>),
+    Identify(Client),
     /// Become the owner of the client id; answer with
     /// [`Session::handle_registered`](super::Session::handle_registered).
     Register,
@@ -187,10 +186,6 @@ pub enum Effect {
         token: Token,
         /// Filter as the client wrote it.
         full: Box<str>,
-        /// Filter without share prefix.
-        filter: Box<str>,
-        /// Group, if shared.
-        group: Option<GroupName>,
         /// Options.
         options: SubOptions,
         /// A subscription with this full filter exists and is replaced.
@@ -202,10 +197,6 @@ pub enum Effect {
         token: Token,
         /// Filter as the client wrote it.
         full: Box<str>,
-        /// Filter without share prefix.
-        filter: Box<str>,
-        /// Group, if shared.
-        group: Option<GroupName>,
     },
     /// A subscription to `$SYS` is granted or resumed. Statistics are published only for tenants that have one.
     WantsSys,
@@ -273,13 +264,6 @@ pub enum Effect {
     Close(Closed),
     /// Report an event. It is only for people to read: what the driver must do has an effect of its own.
     Event(Event),
-}
-
-/// The identity a grant establishes, to be completed by the driver.
-#[derive(Debug)]
-pub struct Identity {
-    /// Who the client is.
-    pub client: Client,
 }
 
 /// Why a session ended, for metrics and logs.

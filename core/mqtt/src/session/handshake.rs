@@ -2,7 +2,7 @@
 
 use super::connect::{ConnectPhase, Connecting};
 use super::flags::Flag;
-use super::{Cx, Effect, Identity, InboxHandle, Outbox, Session, Stage, Violation};
+use super::{Cx, Effect, InboxHandle, Outbox, Session, Stage, Violation};
 use crate::packet::{Auth, Packet};
 use crate::property::{Properties, PropertyId, PropertyWriter};
 use crate::reason::Reason;
@@ -74,7 +74,7 @@ impl Session {
         connecting.step = ConnectPhase::Identifying;
         connecting.grant = Some(grant);
         self.client = Some(client.clone());
-        out.effects.push(Effect::Identify(Box::new(Identity { client })));
+        out.effects.push(Effect::Identify(client));
     }
 
     /// Answer to [`Effect::Identify`]: the tenant is interned, and is passed as `cx.tenant` from now on.

@@ -65,8 +65,9 @@ mod tests;
 pub use admin::Status;
 pub use close::Expulsion;
 pub use decisions::Question;
-pub use effect::{Closed, Cx, Effect, Identity, Origin, Outbox, Tally, Token};
+pub use effect::{Closed, Cx, Effect, Origin, Outbox, Tally, Token};
 pub use exchange::{Delivered, Delivery, PublishRequest, PublishToken, Published};
+pub use subscriptions::split_filter;
 
 use crate::codec::{DecodeError, DecodeOptions, encode};
 use crate::packet::Packet;

@@ -5,11 +5,12 @@
 //! would take messages from the other members.
 
 use super::flags::Flag;
-use super::subscriptions::{Subscription, split_filter};
+use super::subscriptions::{Subscription, parse_accepted};
 use super::{Cx, Effect, Expulsion, Outbox, Session, Violation};
 use crate::reason::Reason;
 use bifro_core::event::EventKind;
 use bifro_core::plugin::Verdict;
+use bifro_core::ports::SubOptions;
 
 impl Session {
     /// Rechecks every subscription after a reload of permissions or settings. The completions of the resulting effects
@@ -38,23 +39,20 @@ impl Session {
     /// See [`Session::handle_reloaded`].
     pub(super) fn recheck_subscriptions(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let Some(mut table) = self.subscriptions.take() else { return };
-        for subscription in table.iter_mut() {
-            let (filter, group) = split_filter(&subscription.full);
-            let verdict = self.subscribe_verdict(cx, &subscription.full, subscription.options.qos);
-            let was_checked = subscription.options.check_deliveries;
-            subscription.options.check_deliveries = verdict != Verdict::Allowed;
-            let leaves = group.is_some() && matches!(verdict, Verdict::Beyond | Verdict::Denied);
-            let Subscription { full, options, .. } = &*subscription;
+        for Subscription { full, options, .. } in table.iter_mut() {
+            let is_member = parse_accepted(full).group.is_some();
+            let verdict = self.subscribe_verdict(cx, full, options.qos);
+            let was_checked = options.check_deliveries;
+            options.check_deliveries = verdict != Verdict::Allowed;
+            let leaves = is_member && matches!(verdict, Verdict::Beyond | Verdict::Denied);
             if leaves {
-                let (token, full, filter) = (self.take_token(), full.clone(), filter.into());
-                out.effects.push(Effect::Unsubscribe { token, full, filter, group });
+                out.effects.push(Effect::Unsubscribe { token: self.take_token(), full: full.clone() });
             // A checked group member may have left its group at an earlier reload.
-            } else if was_checked != options.check_deliveries || (was_checked && group.is_some()) {
-                let (token, full, filter, options) = (self.take_token(), full.clone(), filter.into(), *options);
-                out.effects.push(Effect::Subscribe { token, full, filter, group, options, replaces: true });
+            } else if was_checked != options.check_deliveries || (was_checked && is_member) {
+                self.renew(full, *options, out);
             }
             if !was_checked && (leaves || verdict == Verdict::Denied) {
-                out.event(self.event_of(EventKind::SubRevoked, "permission revoked").on(&subscription.full));
+                out.event(self.event_of(EventKind::SubRevoked, "permission revoked").on(full));
             }
         }
         self.subscriptions = Some(table);
@@ -65,12 +63,15 @@ impl Session {
     pub(super) fn rejoin_groups(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let Some(table) = self.subscriptions.take() else { return };
         for Subscription { full, options, .. } in table.iter().filter(|one| one.options.check_deliveries) {
-            let (filter, group) = split_filter(full);
-            if group.is_some() && self.subscribe_verdict(cx, full, options.qos) != Verdict::Partly {
-                let (token, full, filter, options) = (self.take_token(), full.clone(), filter.into(), *options);
-                out.effects.push(Effect::Subscribe { token, full, filter, group, options, replaces: true });
+            if parse_accepted(full).group.is_some() && self.subscribe_verdict(cx, full, options.qos) != Verdict::Partly
+            {
+                self.renew(full, *options, out);
             }
         }
         self.subscriptions = Some(table);
+    }
+
+    fn renew(&mut self, full: &str, options: SubOptions, out: &mut Outbox<'_>) {
+        out.effects.push(Effect::Subscribe { token: self.take_token(), full: full.into(), options, replaces: true });
     }
 }

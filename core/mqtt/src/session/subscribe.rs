@@ -2,11 +2,11 @@
 
 use super::flags::Flag;
 use super::requests::{PendingFilter, Request, Requester};
-use super::subscriptions::{group_of, parse_accepted};
+use super::subscriptions::parse_accepted;
 use super::{Cx, Effect, Outbox, Session, Token, Violation};
 use crate::packet::{Subscribe, SubscribeFilter};
 use crate::reason::Reason;
-use crate::topic::{ParsedFilter, TopicLimits, WorkerFilter, checked_form, stored_form};
+use crate::topic::{ParsedFilter, TopicLimits, WorkerFilter, checked_form, is_shared, stored_form};
 use alloc::format;
 use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
@@ -28,8 +28,7 @@ const QUOTAS: [Resource; 7] = [
 ];
 
 /// A filter that may be subscribed to.
-struct Admitted<'a> {
-    parsed: ParsedFilter<'a>,
+struct Admitted {
     options: SubOptions,
     /// A subscription with this full filter exists.
     replaces: bool,
@@ -39,7 +38,7 @@ struct Admitted<'a> {
 impl Session {
     pub(super) fn handle_subscribe(&mut self, cx: &Cx<'_>, subscribe: &Subscribe<'_>, out: &mut Outbox<'_>) {
         let settings = &cx.tenant.settings;
-        let shares_without_local = |filter: &SubscribeFilter<'_>| filter.no_local && is_share_syntax(filter.filter);
+        let shares_without_local = |filter: &SubscribeFilter<'_>| filter.no_local && is_shared(filter.filter);
         if subscribe.filters.iter().any(|filter| shares_without_local(&filter)) {
             return self.fail(cx, Violation::SharedNoLocal, out); // [MQTT5-3.8.3-4]
         }
@@ -74,7 +73,7 @@ impl Session {
     ) {
         let filter = &SubscribeFilter { filter: stored_form(filter.filter), ..*filter };
         match self.admit_filter(cx, filter, subscription_id) {
-            Ok(admitted) => self.issue(filter, admitted, code_at, request, out),
+            Ok(admitted) => self.issue(filter.filter, admitted, code_at, request, out),
             Err((reason, kind)) => {
                 request.codes[code_at] = reason.0;
                 let mut event = self.event_of(kind, &format!("{reason}")).on(filter.filter);
@@ -87,12 +86,12 @@ impl Session {
 
     /// # Errors
     /// The code for SUBACK, and the event for operators.
-    fn admit_filter<'a>(
+    fn admit_filter(
         &self,
         cx: &Cx<'_>,
-        filter: &SubscribeFilter<'a>,
+        filter: &SubscribeFilter<'_>,
         subscription_id: Option<NonZeroU32>,
-    ) -> Result<Admitted<'a>, (Reason, EventKind)> {
+    ) -> Result<Admitted, (Reason, EventKind)> {
         let settings = &cx.tenant.settings;
         let parsed = ParsedFilter::parse(filter.filter, &TopicLimits::of(settings)).map_err(|error| {
             let kind = if error.is_limit() { EventKind::InvalidTopicFilter } else { EventKind::MalformedTopicFilter };
@@ -148,7 +147,7 @@ impl Session {
             subscription_id,
             check_deliveries,
         };
-        Ok(Admitted { parsed, options, replaces, wants_retained })
+        Ok(Admitted { options, replaces, wants_retained })
     }
 
     /// The key of the configuration that has refused a subscription with `reason`.
@@ -184,36 +183,15 @@ impl Session {
     }
 
     /// Adds the subscription to the table, and emits its effect.
-    fn issue(
-        &mut self,
-        filter: &SubscribeFilter<'_>,
-        admitted: Admitted<'_>,
-        code_at: usize,
-        request: &mut Request,
-        out: &mut Outbox<'_>,
-    ) {
-        let Admitted { parsed, options, replaces, wants_retained } = admitted;
+    fn issue(&mut self, full: &str, admitted: Admitted, code_at: usize, request: &mut Request, out: &mut Outbox<'_>) {
+        let Admitted { options, replaces, wants_retained } = admitted;
         let token = self.take_token();
         // [MQTT-3.8.4-3] [MQTT5-3.8.4-3]: the same filter replaces the subscription.
-        let previous = self.subscriptions.get_or_insert_default().set(filter.filter, options, Some(token));
-        out.effects.push(Effect::Subscribe {
-            token,
-            full: filter.filter.into(),
-            filter: parsed.filter.into(),
-            group: group_of(&parsed),
-            options,
-            replaces,
-        });
-        let full = filter.filter.into();
-        request.filters.push(PendingFilter {
-            full,
-            code_at,
-            options,
-            previous,
-            wants_retained,
-            answered: false,
-            cut: None,
-        });
+        let previous = self.subscriptions.get_or_insert_default().set(full, options, Some(token));
+        out.effects.push(Effect::Subscribe { token, full: full.into(), options, replaces });
+        let full = full.into();
+        let pending = PendingFilter { full, code_at, options, previous, wants_retained, answered: false, cut: None };
+        request.filters.push(pending);
         request.issued += 1;
         request.unanswered += 1;
     }
@@ -248,7 +226,7 @@ impl Session {
                 let detail = "the subscription is refused: a limit is reached, or the disk is nearly full";
                 let mut event = self.event_of(EventKind::OutOfTenantResource, detail).on(&full);
                 let quotas = [Resource::TotalPersistentSubscriptions, Resource::TotalSharedSubscriptions];
-                let members = is_share_syntax(&full).then_some(&Setting::Tenant("shared_group_members_max"));
+                let members = is_shared(&full).then_some(&Setting::Tenant("shared_group_members_max"));
                 event.setting = cx.tenant.quota.take_refusal(&quotas).or(members);
                 out.event(event);
             }
@@ -284,11 +262,6 @@ impl Session {
             None => drop(self.drop_subscription(cx, full)),
         }
     }
-}
-
-/// Written as a shared subscription, well-formed or not.
-fn is_share_syntax(full: &str) -> bool {
-    full.starts_with("$share/") || full.starts_with("$oshare/")
 }
 
 /// Counts a lookup of retained messages. Above a rate, the next SUBSCRIBE waits. Far above it, the subscription is

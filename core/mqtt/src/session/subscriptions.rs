@@ -139,23 +139,15 @@ impl Subscriptions {
 }
 
 /// Splits a full filter into the filter without prefix, and the group.
-pub(super) fn split_filter(full: &str) -> (&str, Option<GroupName>) {
+pub fn split_filter(full: &str) -> (&str, Option<GroupName>) {
     let parsed = parse_accepted(full);
-    (parsed.filter, group_of(&parsed))
+    (parsed.filter, parsed.group.map(|(name, ordered)| GroupName { name: name.into(), ordered }))
 }
 
 /// Parses a full filter again. That cannot fail, because it was parsed at SUBSCRIBE.
 pub(super) fn parse_accepted(full: &str) -> ParsedFilter<'_> {
-    ParsedFilter::parse(full, &TopicLimits::HARD).unwrap_or(ParsedFilter {
-        group: None,
-        filter: full,
-        has_wildcard: false,
-    })
-}
-
-/// The group of a shared filter.
-pub(super) fn group_of(parsed: &ParsedFilter<'_>) -> Option<GroupName> {
-    parsed.group.map(|(name, ordered)| GroupName { name: name.into(), ordered })
+    let unshared = ParsedFilter { group: None, filter: full, has_wildcard: false };
+    ParsedFilter::parse(full, &TopicLimits::HARD).unwrap_or(unshared)
 }
 
 impl Session {
@@ -189,13 +181,6 @@ impl Session {
         cx.tenant.quota.release(Resource::TotalTransientSubscriptions, 1);
         if parse_accepted(full).group.is_some() {
             cx.tenant.quota.release(Resource::TotalSharedSubscriptions, 1);
-        }
-    }
-
-    /// Releases the quota of all subscriptions at the end of the session.
-    pub(super) fn release_subscriptions(&self, cx: &Cx<'_>) {
-        for subscription in self.subscriptions.as_deref().into_iter().flat_map(Subscriptions::iter) {
-            self.release_subscription(cx, &subscription.full);
         }
     }
 

@@ -2,12 +2,10 @@
 //! [MQTT5-3.10.4-4].
 
 use super::requests::{Request, Requester};
-use super::subscriptions::split_filter;
 use super::{Cx, Effect, Outbox, Session, Token};
 use crate::packet::Unsubscribe;
 use crate::reason::Reason;
 use crate::topic::stored_form;
-use alloc::boxed::Box;
 use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
 use bifro_core::settings::Resource;
@@ -30,14 +28,9 @@ impl Session {
                 // [MQTT-3.10.4-6] [MQTT5-3.10.4-6]: as if each filter had come in a packet of its own.
                 if !cx.tenant.quota.spend(self.unsubscribe_rate(), 1, cx.now) && is_v5 {
                     *code = Reason::IMPLEMENTATION_SPECIFIC_ERROR.0;
-                    let setting = self.unsubscribe_rate().setting();
-                    self.limit_event(
-                        EventKind::OutOfTenantResource,
-                        "too many unsubscriptions per second",
-                        setting,
-                        out,
-                    );
-                // [MQTT-3.10.4-1] [MQTT5-3.10.4-1]: compared character by character.
+                    let detail = "too many unsubscriptions per second";
+                    self.limit_event(EventKind::OutOfTenantResource, detail, self.unsubscribe_rate().setting(), out);
+                    // [MQTT-3.10.4-1] [MQTT5-3.10.4-1]: compared character by character.
                 } else if self.unsubscribe_from(cx, full, out) {
                     *code = Reason::SUCCESS.0;
                     request.issued += 1;
@@ -70,10 +63,7 @@ impl Session {
     /// Ends a subscription, if it exists [MQTT-3.10.4-2] [MQTT5-3.10.4-2].
     pub(super) fn end_subscription(&mut self, cx: &Cx<'_>, full: &str, out: &mut Outbox<'_>) -> bool {
         let Some(subscription) = self.drop_subscription(cx, full) else { return false };
-        let token = self.take_token();
-        let (filter, group) = split_filter(full);
-        let filter: Box<str> = filter.into();
-        out.effects.push(Effect::Unsubscribe { token, full: subscription.full, filter, group });
+        out.effects.push(Effect::Unsubscribe { token: self.take_token(), full: subscription.full });
         true
     }
 

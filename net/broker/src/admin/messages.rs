@@ -42,7 +42,7 @@ pub(crate) fn find_receivers(
     if !services.peek().cluster().are_receivers_known() {
         return;
     }
-    let matches = services.matches(tenant, topic, &mut clients.work);
+    let matches = services.quietly().matches(tenant, topic, &mut clients.work);
     reply.send(count_receivers(clients, &matches));
 }
 
@@ -87,14 +87,13 @@ pub(crate) fn publish_farewell(hub: &mut Hub, client: &Client, message: &Message
 }
 
 fn route(hub: &mut Hub, tenant: TenantIdx, client: &Client, view: &MessageView<'_>, reply: Reply<Published>) {
-    let req = hub.services.next_id();
     let bytes = (view.topic.len() + view.payload.len()) as u64;
-    hub.operators.begin(req, tenant, bytes, reply);
+    let req = hub.services.expect(Awaited::OperatorPublish { tenant, bytes, reply });
     hub.clients.budget.note_publish(tenant, bytes);
     hub.clients.observe_message(tenant, Some(client), view);
     let is_routed = hub.publish(Source::Operator(req), tenant, client, view);
     if !is_routed {
-        hub.operators.answer(&mut hub.clients, req, Published::Done { matched: false });
+        hub.services.answer_operator(&mut hub.clients, req, Published::Done { matched: false });
     }
 }
 
@@ -126,7 +125,7 @@ pub(crate) fn retain(hub: &mut Hub, client: &Client, message: &Arc<Message>, rep
         return reply.send(Err(PortError::QuotaExceeded));
     };
     let retention = Retention { tenant, client: client.clone(), message: message.clone(), reply };
-    let Some(blob) = hub.services.make_blob(message.payload(), &Matches::default(), true) else {
+    let Some(blob) = hub.services.quietly().make_blob(message.payload(), &Matches::default(), true) else {
         return set_retained(hub.clients.now, &mut hub.services, retention);
     };
     let message = message.view().with_blob(&blob);

@@ -56,6 +56,6 @@ fn discard(hub: &mut Hub, due: &DueMessage, why: &str) {
     let DueMessage { delayed: DelayedMessage { client, message, .. }, stored, .. } = due;
     let detail = format!("a delayed message is dropped: {why}");
     hub.clients.metrics.dropped_delayed.add(1);
-    hub.clients.report(Report::of(EventKind::PubDistError, Some(client), detail).on(message.topic()));
+    hub.clients.report(&Report::of(EventKind::PubDistError, Some(client), detail).on(message.topic()));
     hub.services.ask().vacate_internal(hub.clients.now, *stored);
 }

@@ -46,20 +46,6 @@ impl Held {
         self.0.is_empty()
     }
 
-    /// Takes a will that a session has kept. Only a stored one can wait: its range holds the next connection back.
-    pub(crate) fn will_due(
-        &mut self,
-        hub: &mut Hub,
-        client: Client,
-        will: Arc<Message>,
-        stored: Option<StoredPublish>,
-    ) {
-        match stored {
-            Some(stored) => self.decide_or_hold(hub, Undecided::Will(client, will, stored)),
-            None => wills::decide(hub, &client, &will, None),
-        }
-    }
-
     /// Decides a message that is due, now or when this node has caught up.
     pub(crate) fn decide_or_hold(&mut self, hub: &mut Hub, message: Undecided) {
         if self.is_empty() && hub.clients.authorizer.is_current(Duration::ZERO) {

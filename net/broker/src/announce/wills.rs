@@ -38,7 +38,7 @@ pub(crate) fn publish_inherited(hub: &mut Hub, slot: Slot, attached: &Attached) 
 pub(crate) fn publish(hub: &mut Hub, tenant: TenantIdx, client: &Client, will: &Message, principal: Principal) {
     let view = &MessageView { flags: will.flags().with(Flags::WILL), ..will.view() };
     hub.clients.metrics.wills_published.add(1);
-    hub.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
+    hub.clients.report(&Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
     hub.clients.observe_message(tenant, Some(client), view);
     let is_routed = hub.publish(Source::Broker(principal), tenant, client, view);
     if !is_routed {
@@ -49,5 +49,5 @@ pub(crate) fn publish(hub: &mut Hub, tenant: TenantIdx, client: &Client, will: &
 
 pub(crate) fn report_drop(clients: &Clients, client: &Client, will: &Message, why: &'static str) {
     clients.metrics.dropped_wills.add(1);
-    clients.report(Report::of(EventKind::WillDistError, Some(client), why).on(will.topic()));
+    clients.report(&Report::of(EventKind::WillDistError, Some(client), why).on(will.topic()));
 }

@@ -139,13 +139,13 @@ impl Broker {
             }
             AdminCommand::Bans(bans) => self.admission.bans = bans,
             AdminCommand::Authorize(service, reply) => {
-                self.questions.service = Some(service);
+                self.topic_service = Some(service);
                 reply.send(());
             }
             AdminCommand::Decisions(answer) => {
                 let slot = answer.slot;
                 if let Some(client) = decisions::take(clients, answer) {
-                    self.admission.identify(&mut self.hub, &self.questions, slot, &client);
+                    self.admission.identify(&mut self.hub, self.topic_service.as_deref(), slot, &client);
                 }
             }
             AdminCommand::Calendar(reply) => reply.send(services.calendar()),

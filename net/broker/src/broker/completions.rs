@@ -2,8 +2,8 @@
 
 use super::Broker;
 use crate::admin::messages;
-use crate::announce::delayed;
 use crate::announce::held::Undecided;
+use crate::announce::{delayed, wills};
 use crate::connect::attach;
 use crate::disconnect::leaving;
 use crate::hub::Hub;
@@ -13,9 +13,7 @@ use crate::publish::Event;
 use crate::session::{inbox, retained, subscriptions, workers};
 use bifro_core::blob::BlobBytes;
 use bifro_core::ids::{ConnRef, ReqId};
-use bifro_core::ports::{
-    Asker, Completion, DictAnswer, DuePublish, InboxAnswer, InsertAnswer, PortError, RetainAnswer,
-};
+use bifro_core::ports::{Asker, Completion, DictAnswer, DuePublish, InboxAnswer, InsertAnswer, RetainAnswer};
 use std::time::Duration;
 
 impl Broker {
@@ -59,22 +57,47 @@ impl Broker {
             }
             // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
             Completion::TenantFound { name } => _ = hub.intern_tenant(&name),
-            Completion::Event(event) => clients.report(event),
+            Completion::Event(event) => clients.report(&event),
         }
     }
 
     fn handle_inbox_answer(&mut self, req: ReqId, answer: InboxAnswer) {
         let hub = &mut self.hub;
         let Hub { clients, services, .. } = hub;
-        match answer {
-            InboxAnswer::Attached(result) => attach::handle_attached(hub, &mut self.wills, req, result),
-            InboxAnswer::AskAgain => attach::ask_again(clients, services, req),
-            InboxAnswer::Detached => detached(hub, req),
-            InboxAnswer::Subscribed(result) => subscriptions::handle_subscribed(clients, services, req, result),
-            InboxAnswer::Unsubscribed { .. } => subscriptions::handle_unsubscribed(clients, services, req),
-            InboxAnswer::Done(result) => inbox_done(hub, req, result),
-            InboxAnswer::Found { groups, given } => hub.route(Event::Found { req, groups: &groups, given: &given }),
-            // The others are for the owner of a session. Only a faulty peer can send one here.
+        match (answer, services.requests.remove(&req)) {
+            (InboxAnswer::Attached(result), Some(Awaited::Attach(slot) | Awaited::Discard(slot))) => {
+                attach::handle_attached(hub, slot, result)
+            }
+            (InboxAnswer::Attached(result), Some(Awaited::KeepWill(slot))) => {
+                attach::handle_will_inbox(hub, &mut self.wills, slot, result.ok().as_deref())
+            }
+            (InboxAnswer::AskAgain, Some(Awaited::Attach(slot) | Awaited::Discard(slot) | Awaited::KeepWill(slot))) => {
+                clients.handshake_answered(slot);
+                clients.with_session(slot, |session, cx, out| session.attach_again(cx, out));
+            }
+            (InboxAnswer::Detached, Some(Awaited::Discard(slot))) => attach::handle_discarded(clients, slot),
+            (InboxAnswer::Detached, Some(Awaited::Leave { conn, client, tenant })) => {
+                leaving::handle_detached(hub, conn, client, tenant)
+            }
+            (InboxAnswer::Subscribed(result), Some(Awaited::InboxSubscribe(slot, token))) => {
+                let result = result.map(|answer| answer.cut);
+                clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, result, out));
+            }
+            (InboxAnswer::Unsubscribed { .. }, Some(Awaited::InboxUnsubscribe(slot, token))) => {
+                clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
+            }
+            // If one of these two fails, another connection owns the session, so nothing more is sent on this one.
+            (InboxAnswer::Done(Ok(())), Some(Awaited::Held(slot, packet_id))) => {
+                clients.with_session(slot, |session, cx, out| session.handle_held(cx, packet_id, out));
+            }
+            (InboxAnswer::Done(Ok(())), Some(Awaited::Released(slot, packet_id))) => {
+                clients.with_session(slot, |session, _, out| session.handle_released(packet_id, out));
+            }
+            (InboxAnswer::Done(result), None) => hub.route(Event::Completed(req, result)),
+            (InboxAnswer::Found { groups, given }, _) => {
+                hub.route(Event::Found { req, groups: &groups, given: &given })
+            }
+            // Nobody waits any more, or a faulty peer has sent an answer that does not fit the request.
             _ => {}
         }
     }
@@ -82,7 +105,11 @@ impl Broker {
     fn publish_due(&mut self, publish: DuePublish) {
         let hub = &mut self.hub;
         match publish {
-            DuePublish::Will { client, will, stored } => self.held.will_due(hub, client, will, stored),
+            // Only a stored will can wait: its range holds the next connection back.
+            DuePublish::Will { client, will, stored: None } => wills::decide(hub, &client, &will, None),
+            DuePublish::Will { client, will, stored: Some(stored) } => {
+                self.held.decide_or_hold(hub, Undecided::Will(client, will, stored))
+            }
             DuePublish::Delayed(due) => self.held.decide_or_hold(hub, Undecided::Delayed(due)),
             DuePublish::Loss { client, connection, stored } => {
                 self.presence.publish_loss(hub, client, connection, stored)
@@ -103,23 +130,6 @@ impl Broker {
     pub(super) fn reattach(&mut self, conn: ConnRef) {
         self.hub.clients.with_session(conn.slot, |session, _, out| session.handle_inbox_moved(out));
         self.wills.reattach(&self.hub.clients, &mut self.hub.services, conn.slot);
-    }
-}
-
-fn detached(hub: &mut Hub, req: ReqId) {
-    match hub.services.requests.remove(&req) {
-        Some(Awaited::Discard(slot)) => attach::handle_discarded(&mut hub.clients, slot),
-        Some(Awaited::Leave { conn, client, tenant }) => leaving::handle_detached(hub, conn, client, tenant),
-        _ => {}
-    }
-}
-
-fn inbox_done(hub: &mut Hub, req: ReqId, result: Result<(), PortError>) {
-    match hub.services.requests.remove(&req) {
-        None => hub.route(Event::Completed(req, result)),
-        // Another connection owns the session, so nothing more is sent on this one.
-        Some(_) if result.is_err() => {}
-        Some(step) => inbox::handle_stored(&mut hub.clients, &step),
     }
 }
 

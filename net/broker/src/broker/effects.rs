@@ -5,8 +5,7 @@ use crate::connect::{admission, attach};
 use crate::disconnect::leaving;
 use crate::hub::Hub;
 use crate::hub::port::Awaited;
-use crate::session::subscriptions::{self, Subscription};
-use crate::session::{inbox, retained};
+use crate::session::{inbox, retained, subscriptions};
 use bifro_core::ids::{InboxSeq, ReqId, Slot};
 use bifro_core::jobs::Fate;
 use bifro_core::plugin::AuthRequest;
@@ -43,7 +42,7 @@ impl Broker {
         let Hub { clients, services, .. } = hub;
         match effect {
             Effect::Authenticate(request) => self.authenticate(slot, *request),
-            Effect::Identify(identity) => self.admission.identify(hub, &self.questions, slot, &identity.client),
+            Effect::Identify(client) => self.admission.identify(hub, self.topic_service.as_deref(), slot, &client),
             Effect::Register => admission::register(clients, services, &self.cluster, slot),
             Effect::Attach(terms) => services.attach(clients, slot, Awaited::Attach(slot), terms),
             Effect::Discard => attach::discard(clients, services, wills, presence, slot),
@@ -57,16 +56,15 @@ impl Broker {
                 clients.schedule(slot);
             }
 
-            Effect::Subscribe { token, full, filter, group, options, .. } => {
-                let is_admitted = workers.admit(clients, slot, token, &filter, options.qos, group.is_some());
+            Effect::Subscribe { token, full, options, .. } => {
+                let is_admitted = workers.admit(clients, slot, token, &full, options.qos);
                 if is_admitted {
-                    let subscription = Subscription { token, full, filter, group, options };
-                    subscriptions::subscribe(clients, services, slot, subscription);
+                    subscriptions::subscribe(clients, services, slot, token, full, options);
                 }
             }
-            Effect::Unsubscribe { token, full, filter, group } => {
+            Effect::Unsubscribe { token, full } => {
                 workers.review_if_known(slot);
-                subscriptions::unsubscribe(clients, services, slot, token, &full, &filter, group.as_ref());
+                subscriptions::unsubscribe(clients, services, slot, token, &full);
             }
             Effect::WantsSys => (self.wants_sys)(&clients.identified(slot).0.tenant),
             Effect::Applied(code) => self.changes.answer(slot, code),
@@ -97,7 +95,7 @@ impl Broker {
             Effect::Unregister => leaving::release_client_id(hub, wills, presence, slot),
             Effect::Close(closed) => self.close(slot, closed),
 
-            Effect::Event(event) => clients.report(event),
+            Effect::Event(event) => clients.report(&event),
         }
     }
 

@@ -35,7 +35,7 @@ use crate::hub::Hub;
 use crate::hub::peers::ShardMessage;
 use crate::mutation::Mutation;
 use crate::publish::Event;
-use crate::session::decisions::Questions;
+use crate::session::decisions::TopicService;
 use crate::session::revocation::Revocation;
 use crate::session::subscriptions;
 use crate::session::workers::Workers;
@@ -45,9 +45,7 @@ use bifro_core::pause::Pause;
 use bifro_core::plugin::{Authenticator, Authorizer};
 use bifro_core::ports::DuePublish;
 use bifro_core::time::{Calendar, Instant, earlier};
-use bifro_process::BrokerSettings;
-use bifro_process::EventSink;
-use bifro_process::TenantRegistry;
+use bifro_process::{BrokerSettings, EventSink, TenantRegistry};
 use bifro_services::RangeServices;
 use std::sync::Arc;
 
@@ -91,7 +89,7 @@ pub struct Broker {
     // A connection begins.
     admission: Admission,
     // It lasts.
-    questions: Questions,
+    topic_service: Option<Arc<dyn TopicService>>,
     workers: Workers,
     revocation: Revocation,
     changes: SubscriptionChanges,
@@ -128,7 +126,7 @@ impl Broker {
             hub,
             cluster: Cluster::alone(),
             admission,
-            questions: Questions::default(),
+            topic_service: None,
             workers: Workers::default(),
             revocation: Revocation::default(),
             changes: SubscriptionChanges::default(),
@@ -187,7 +185,7 @@ impl Broker {
 
     /// The shard has had no input from its last turn until this one.
     pub fn note_idle(&mut self) {
-        self.hub.services.note_idle(self.now());
+        self.hub.services.quietly().note_idle(self.hub.clients.now);
     }
 
     /// Whether it is time to call [`Self::set_clock`].

@@ -10,7 +10,7 @@ use crate::clients::conn::PauseReasons;
 use crate::connect::greeting;
 use crate::hub::Source;
 use crate::publish;
-use crate::session::order;
+use crate::session::{decisions, order};
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
 use bifro_core::message::MessageView;
@@ -78,9 +78,7 @@ impl Broker {
         if tenant.quota.is_memory_at(100, 0) {
             let event = Event::of(EventKind::OutOfTenantResource, None, "no memory is left for an unfinished packet");
             let event = event.because_of(Resource::TotalSessionMemoryBytes.setting());
-            self.hub
-                .clients
-                .with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
+            self.hub.clients.put_out(slot, Reason::QUOTA_EXCEEDED, event);
         } else if self.hub.clients.budget.is_overrun(tenant) {
             self.hub.clients.close(slot, Reason::SERVER_BUSY);
         }
@@ -218,7 +216,9 @@ impl Broker {
                 return true;
             }
         }
-        if self.questions.service.is_some() && self.questions.ask_about_packet(&mut self.hub.clients, slot, packet) {
+        if let Some(service) = &self.topic_service
+            && decisions::ask_about_packet(&**service, &mut self.hub.clients, slot, packet)
+        {
             return false;
         }
         self.hub.clients.metrics.packets_received.add(1);

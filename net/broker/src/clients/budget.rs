@@ -31,15 +31,13 @@ pub(crate) const TIGHT_HIGH_WATER_BYTES: usize = 64 << 10;
 const REPORT_PARTS: u64 = 512;
 
 /// This shard's part of a sum in [`StoredMemory`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Part {
     bytes: u64,
     reported_bytes: u64,
 }
 
 impl Part {
-    const EMPTY: Self = Self { bytes: 0, reported_bytes: 0 };
-
     /// Reports a change of more than `step_bytes`, and returns the sum of the node.
     fn exchange(&mut self, sum: &AtomicU64, step_bytes: u64) -> u64 {
         if self.bytes.abs_diff(self.reported_bytes) > step_bytes {
@@ -59,7 +57,7 @@ struct Holding {
 }
 
 /// Memory counted on one shard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Budget {
     budget_bytes: u64,
     high_water_bytes: usize,
@@ -83,21 +81,9 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) const fn new(budget_bytes: u64, high_water_bytes: usize, shards: u16) -> Self {
+    pub(crate) fn new(budget_bytes: u64, high_water_bytes: usize, shards: u16) -> Self {
         assert!(budget_bytes > 0, "the configuration refuses an empty budget");
-        Self {
-            budget_bytes,
-            high_water_bytes,
-            shards: shards as u64,
-            held_bytes: 0,
-            moving_bytes: 0,
-            stored: Part::EMPTY,
-            messages: Part::EMPTY,
-            stored_bytes: 0,
-            message_bytes: 0,
-            published_bytes: None,
-            by_tenant: Vec::new(),
-        }
+        Self { budget_bytes, high_water_bytes, shards: shards.into(), ..Self::default() }
     }
 
     pub(crate) const fn bytes(&self) -> u64 {

@@ -8,7 +8,7 @@ use super::fanout::Subscriber;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::ports::LivePlaces;
-use bifro_mqtt::codec::{Burst, Fanout};
+use bifro_mqtt::codec::Burst;
 use std::sync::Arc;
 
 /// With fewer subscribers, the copy of a message on the heap would cost more than a burst saves.
@@ -70,12 +70,11 @@ impl Clients {
         others.extend(subscribers.iter().filter(|subscriber| !self.give_burst(tenant, &mut burst, subscriber)));
         self.fanout.entry_mut(place).expect("deliveries do not change the table").subscribers = subscribers;
         if !others.is_empty() {
-            let mut scratch = std::mem::take(&mut self.scratch);
             for message in burst.messages() {
-                let fanout = &mut Fanout::with_scratch(message.view(), Some(message), self.now, &mut scratch);
-                self.deliver_to_each(tenant, fanout, &others);
+                let mut fanout = self.begin_fanout(message.view(), Some(message));
+                self.deliver_to_each(tenant, &mut fanout, &others);
+                self.scratch = fanout.into_scratch();
             }
-            self.scratch = scratch;
             // The publishes are over, so none waits for a slow receiver.
             self.slow.pacemaker(0);
         }

@@ -296,6 +296,10 @@ impl ConnTable {
         self.entries.get_mut(slot.index as usize)?.as_deref_mut().filter(|conn| conn.slot == slot)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Conn> {
+        self.entries.iter().filter_map(Option::as_deref)
+    }
+
     pub(crate) fn at(&self, index: u32) -> Option<Slot> {
         self.entries.get(index as usize)?.as_ref().map(|conn| conn.slot)
     }

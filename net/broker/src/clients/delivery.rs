@@ -30,7 +30,9 @@ impl Clients {
             return None;
         }
         let before = self.work;
-        self.deliver_singly(tenant, view, owned, places, |_| None);
+        let mut fanout = self.begin_fanout(*view, owned);
+        self.deliver_to_places(tenant, &mut fanout, places, |_| None);
+        self.scratch = fanout.into_scratch();
         self.slow.pacemaker(self.work - before)
     }
 
@@ -47,20 +49,15 @@ impl Clients {
             let Some(payload) = next(self) else { return };
             view.payload = payload;
         }
-        self.deliver_singly(tenant, &view, None, places, next);
+        let mut fanout = self.begin_fanout(view, None);
+        self.deliver_to_places(tenant, &mut fanout, places, next);
+        self.scratch = fanout.into_scratch();
     }
 
-    fn deliver_singly<'m>(
-        &mut self,
-        tenant: TenantIdx,
-        view: &MessageView<'m>,
-        owned: Option<&Arc<Message>>,
-        places: &LivePlaces,
-        next: impl FnMut(&mut Self) -> Option<&'m [u8]>,
-    ) {
-        let mut scratch = std::mem::take(&mut self.scratch);
-        self.deliver_to_places(tenant, &mut Fanout::with_scratch(*view, owned, self.now, &mut scratch), places, next);
-        self.scratch = scratch;
+    /// Lends the shard's scratch buffer to a fan-out. The caller puts it back.
+    #[inline]
+    pub(super) fn begin_fanout<'m>(&mut self, view: MessageView<'m>, owned: Option<&'m Arc<Message>>) -> Fanout<'m> {
+        Fanout::with_scratch(view, owned, self.now, std::mem::take(&mut self.scratch))
     }
 
     fn deliver_to_places<'f, 'm: 'f>(
@@ -162,11 +159,10 @@ impl Clients {
         let entry = self.fanout.entry(place)?;
         let (member, filter, group) = (*entry.subscribers.first()?, entry.filter.clone(), entry.group.clone());
         let shared = group.as_deref().map(|group| (&*filter, group));
-        let mut scratch = std::mem::take(&mut self.scratch);
-        let fanout = &mut Fanout::with_scratch(message.view(), Some(message), self.now, &mut scratch);
+        let mut fanout = self.begin_fanout(message.view(), Some(message));
         let ids = member.options.subscription_id.as_slice();
-        self.deliver_one(tenant, fanout, member.conn, member.options, ids, shared.as_ref());
-        self.scratch = scratch;
+        self.deliver_one(tenant, &mut fanout, member.conn, member.options, ids, shared.as_ref());
+        self.scratch = fanout.into_scratch();
         self.slow.pacemaker(1)
     }
 
@@ -181,10 +177,7 @@ impl Clients {
         shared: Option<&(&str, &GroupName)>,
     ) {
         self.work += 1;
-        let Some(conn) = self.conns.get_mut(conn) else { return };
-        if conn.closing {
-            return;
-        }
+        let Some(conn) = self.conns.get_mut(conn).filter(|conn| !conn.closing) else { return };
         let delivery = Delivery {
             qos: options.qos.min(fanout.view.qos),
             // [MQTT-3.3.1-9], [MQTT5-3.3.1-12], [MQTT5-3.3.1-13]
@@ -195,13 +188,8 @@ impl Clients {
             shared: shared.copied(),
         };
         let tenant = self.tenants.ctx(tenant);
-        let cx = Cx {
-            now: self.now,
-            tenant,
-            authorizer: &*self.authorizer,
-            over_budget: self.budget.is_overrun(tenant),
-            delays: None,
-        };
+        let over_budget = self.budget.is_overrun(tenant);
+        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget, delays: None };
         conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
         let (session, mut out) = self.outboxes.lend(conn);
         let delivered = session.deliver(&cx, fanout, &delivery, &mut out);

@@ -129,14 +129,13 @@ impl FanoutTable {
         place.entry.as_mut()
     }
 
-    /// The entry of a filter that is not shared.
-    pub(crate) fn find(&self, tenant: TenantIdx, filter: &str) -> Option<Slot> {
-        self.by_filter.get(&FilterRef(tenant, filter)).map(|&index| self.slot(index))
-    }
-
-    /// The entry of a member's subscription.
-    pub(crate) fn find_member(&self, conn: Slot, filter: &str, group: &GroupName) -> Option<Slot> {
-        self.by_member.get(&MemberRef(conn, filter, group)).map(|&index| self.slot(index))
+    /// The entry of a tenant's filter, or that of `conn` as a member of a group.
+    pub(crate) fn find(&self, tenant: TenantIdx, conn: Slot, filter: &str, group: Option<&GroupName>) -> Option<Slot> {
+        let index = match group {
+            None => self.by_filter.get(&FilterRef(tenant, filter)),
+            Some(group) => self.by_member.get(&MemberRef(conn, filter, group)),
+        };
+        index.map(|&index| self.slot(index))
     }
 
     /// The place of an entry that has subscribers.
@@ -174,14 +173,9 @@ impl FanoutTable {
 
     /// Replaces the options of a subscriber. Returns false if `conn` does not subscribe to the entry.
     pub(crate) fn replace(&mut self, conns: &ConnTable, slot: Slot, conn: Slot, options: SubOptions) -> bool {
-        let position = self.listed(conns, slot, conn).map(|(_, sub)| sub.position as usize);
-        match (position, self.entry_mut(slot)) {
-            (Some(position), Some(entry)) => {
-                entry.subscribers[position].options = options;
-                true
-            }
-            _ => false,
-        }
+        let Some((_, sub)) = self.listed(conns, slot, conn) else { return false };
+        self.entry_mut(slot).expect("it lists the subscriber").subscribers[sub.position as usize].options = options;
+        true
     }
 
     /// Removes `conn` from an entry. Returns the entry if that was its last subscriber: its route is to be removed.
@@ -273,22 +267,17 @@ impl FanoutTable {
             let Some(slot) = self.place(index) else { continue };
             let entry = self.entry(slot).expect("the place is taken");
             assert!(!entry.subscribers.is_empty(), "an entry without subscribers does not exist");
-            assert!(entry.group.is_some() || self.find(entry.tenant, &entry.filter) == Some(slot));
             for (position, subscriber) in (0_u32..).zip(&entry.subscribers) {
                 let conn = conns.get(subscriber.conn).expect("a subscriber is connected");
                 let listed = conn.subs[subscriber.listed as usize];
                 assert_eq!((listed.entry, listed.position), (index, position), "each side finds the other");
-                let group = entry.group.as_deref();
-                assert!(group.is_none_or(|g| self.find_member(subscriber.conn, &entry.filter, g) == Some(slot)));
+                assert_eq!(self.find(entry.tenant, subscriber.conn, &entry.filter, entry.group.as_deref()), Some(slot));
                 subscriptions += 1;
                 bytes += SUBSCRIPTION_BYTES + entry.filter.len();
             }
         }
         assert_eq!((subscriptions, bytes), (self.subscriptions, self.bytes));
-        assert_eq!(
-            subscriptions,
-            (0..conns.bound()).filter_map(|i| conns.get(conns.at(i)?)).map(|c| c.subs.len()).sum::<usize>()
-        );
+        assert_eq!(subscriptions, conns.iter().map(|conn| conn.subs.len()).sum::<usize>());
     }
 
     fn slot(&self, index: u32) -> Slot {

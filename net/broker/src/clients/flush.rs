@@ -234,36 +234,19 @@ impl Clients {
     pub(crate) fn next_ring_op(&mut self) -> Option<RingOp> {
         loop {
             let op = self.ring_ops.pop_front()?;
-            match &op {
-                // The pause may have been cancelled in the same turn.
-                RingOp::Pause(slot) if self.conns.get(*slot).is_some_and(|conn| conn.recv_paused) => return Some(op),
-                RingOp::Resume(slot)
-                    if self.conns.get(*slot).is_some_and(|conn| !conn.recv_paused && !conn.closing) =>
-                {
-                    return Some(op);
-                }
-                RingOp::Close(slot) | RingOp::Abort(slot) if self.conns.get(*slot).is_some() => {
-                    self.forget(*slot);
-                    return Some(op);
-                }
+            // An earlier operation may have closed the connection, and a pause may have been cancelled in this turn.
+            let is_due = match op {
+                RingOp::Pause(slot) => self.conns.get(slot).is_some_and(|conn| conn.recv_paused),
+                RingOp::Resume(slot) => self.conns.get(slot).is_some_and(|conn| !conn.recv_paused && !conn.closing),
+                RingOp::Close(slot) | RingOp::Abort(slot) => self.forget(slot),
                 RingOp::Send(slot, _)
                 | RingOp::Limit(slot, _)
                 | RingOp::LimitUnsent(slot, _)
-                | RingOp::Measure(slot)
-                    if self.conns.get(*slot).is_some() =>
-                {
-                    return Some(op);
-                }
-                RingOp::StopListening => return Some(op),
-                // Cancelled, or an earlier operation has closed the connection.
-                RingOp::Send(..)
-                | RingOp::Limit(..)
-                | RingOp::LimitUnsent(..)
-                | RingOp::Measure(_)
-                | RingOp::Pause(_)
-                | RingOp::Resume(_)
-                | RingOp::Close(_)
-                | RingOp::Abort(_) => {}
+                | RingOp::Measure(slot) => self.conns.get(slot).is_some(),
+                RingOp::StopListening => true,
+            };
+            if is_due {
+                return Some(op);
             }
         }
     }

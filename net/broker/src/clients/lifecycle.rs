@@ -68,15 +68,16 @@ impl Clients {
         self.schedule(slot);
     }
 
-    /// Removes a connection that the ring is about to close.
-    pub(crate) fn forget(&mut self, slot: Slot) {
-        let Some(mut conn) = self.conns.remove(slot) else { return };
+    /// Removes a connection that the ring is about to close. Returns false if it is gone already.
+    pub(crate) fn forget(&mut self, slot: Slot) -> bool {
+        let Some(mut conn) = self.conns.remove(slot) else { return false };
         let (tenant, activity) = (self.tenants.ctx(conn.session.tenant()), conn.activity.to_mut());
         self.budget.recount(tenant.idx, &mut activity.accounted_bytes, 0);
         tenant.quota.recount(Resource::TotalSessionMemoryBytes, activity.quota_bytes.into(), 0);
         tenant.quota.recount_unsent(activity.quota_unsent_bytes.into(), 0);
         self.metrics.connections.sub(1);
-        self.outboxes.wires.put(std::mem::take(&mut conn.activity.to_mut().wire));
+        self.outboxes.wires.put(std::mem::take(&mut activity.wire));
+        true
     }
 
     /// Schedules the connection's next timer in the wheel.

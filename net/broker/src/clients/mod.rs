@@ -36,7 +36,7 @@ mod throttle;
 
 use activity::Deadline;
 use bifro_core::client::Client;
-use bifro_core::event::Event;
+use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, ShardId, Slot, TenantIdx, publisher_key};
 use bifro_core::message::QoS;
 use bifro_core::metrics::ShardMetrics;
@@ -45,13 +45,10 @@ use bifro_core::rng::Prng;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
-use bifro_mqtt::codec::FanoutScratch;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::{Cx, Effect, Outbox, PublishRequest, Session, Tally};
-use bifro_process::BrokerSettings;
-use bifro_process::EventSink;
-use bifro_process::{Observed, Observers};
+use bifro_mqtt::session::{Cx, Effect, Expulsion, Outbox, PublishRequest, Session, Tally};
+use bifro_process::{BrokerSettings, EventSink, Observed, Observers};
 use bifro_transport::wheel::Wheel;
 pub(super) use blobs::BlobKey;
 use budget::Budget;
@@ -111,7 +108,7 @@ pub(crate) struct Clients {
     pub(super) rng: Prng,
     pub(super) outboxes: Outboxes,
     // Buffers that are empty between calls.
-    scratch: FanoutScratch,
+    scratch: Vec<u8>,
     merged: Vec<fanout::Merged>,
     others: Vec<fanout::Subscriber>,
     acks: Vec<RingOp>,
@@ -159,7 +156,7 @@ impl Clients {
             settings,
             metrics,
             events,
-            scratch: FanoutScratch::default(),
+            scratch: Vec::new(),
             merged: Vec::new(),
             others: Vec::new(),
             acks: Vec::new(),
@@ -288,6 +285,17 @@ impl Clients {
         self.with_session(slot, |session, cx, out| session.close(cx, reason, None, out));
     }
 
+    /// Ends a session, and gives the cause to the client and to the log.
+    pub(crate) fn put_out(&mut self, slot: Slot, reason: Reason, event: Event) {
+        self.with_session(slot, |session, cx, out| session.put_out(cx, reason, event, out));
+    }
+
+    /// Ends or refuses a session; see [`Expulsion`].
+    pub(crate) fn expel(&mut self, slot: Slot, reason: Reason, kind: EventKind, detail: &str, publishes_will: bool) {
+        let expulsion = Expulsion { reason, kind, detail, server_reference: None, publishes_will };
+        self.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out));
+    }
+
     /// Ends the sessions at these indexes of the table.
     pub(super) fn close_all(&mut self, indexes: std::ops::Range<u32>, reason: Reason) {
         for index in indexes {
@@ -340,10 +348,6 @@ impl Clients {
     /// until its last effect is carried out.
     pub(crate) fn identified(&self, slot: Slot) -> (Client, TenantIdx) {
         self.identity(slot).expect("the effect is of an authenticated session")
-    }
-
-    pub(crate) fn report(&self, event: Event) {
-        self.emit(&event);
     }
 
     /// Updates the memory charged for a connection, in the shard's budget and in the tenant's quota if it has a limit.
@@ -401,7 +405,7 @@ impl Clients {
 
     /// Panics if an invariant is broken at the end of a turn.
     pub(super) fn validate(&self) {
-        let live = || (0..self.conns.bound()).filter_map(|index| self.conns.get(self.conns.at(index)?));
+        let live = || self.conns.iter();
         assert_eq!(live().count(), self.conns.len());
         assert_eq!(self.metrics.connections.read(), self.conns.len() as u64);
         assert_eq!(self.metrics.receive_paused.read(), live().filter(|conn| conn.recv_paused).count() as u64);
@@ -411,8 +415,7 @@ impl Clients {
             assert_eq!(conn.recv_paused, conn.paused.any() && !conn.closing, "{:?}: {:?}", conn.slot, conn.paused);
             assert_eq!(u64::from(conn.activity.accounted_bytes), conn.held_bytes(), "{:?}", conn.slot);
         }
-        self.budget
-            .validate(self.blobs.bytes() + live().map(|conn| u64::from(conn.activity.accounted_bytes)).sum::<u64>());
+        self.budget.validate(self.blobs.bytes() + live().map(conn::Conn::held_bytes).sum::<u64>());
         self.fanout.validate(&self.conns);
     }
 }

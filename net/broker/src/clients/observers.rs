@@ -7,8 +7,7 @@ use bifro_core::event::Event;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::MessageView;
 use bifro_mqtt::session::{Closed, Status};
-use bifro_process::BrokerSettings;
-use bifro_process::{ConnectionTerms, Observed};
+use bifro_process::{BrokerSettings, ConnectionTerms, Observed};
 
 #[inline(never)]
 pub(super) fn terms_of(conn: &Conn, settings: &BrokerSettings) -> ConnectionTerms {
@@ -43,7 +42,7 @@ impl Clients {
     }
 
     /// Passes an event to the log, and to those who trace a client.
-    pub(crate) fn emit(&self, event: &Event) {
+    pub(crate) fn report(&self, event: &Event) {
         (self.events)(event);
         if let Some(observer) = &self.observers.packets {
             observer.observe(Observed::Event(event));

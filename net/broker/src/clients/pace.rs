@@ -93,6 +93,6 @@ impl Clients {
 
     fn report_slow(&self, slot: Slot, detail: &'static str) {
         let client = self.conns.get(slot).and_then(|conn| conn.session.client());
-        self.report(Event::of(EventKind::SubStalled, client, detail));
+        self.report(&Event::of(EventKind::SubStalled, client, detail));
     }
 }

@@ -75,7 +75,7 @@ impl Clients {
             self.metrics.slow_disconnects.add(1);
             let event = Event::of(EventKind::SubStalled, None, format!("{fault} for {limit:?}, while messages wait"));
             let event = event.because_of(&Setting::Node("limits.slow_subscriber_s"));
-            self.with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
+            self.put_out(slot, Reason::QUOTA_EXCEEDED, event);
         } else {
             conn.activity.to_mut().deadline = Deadline::Stall(self.now + limit / LOOKS);
             self.ring_ops.push_back(RingOp::Measure(slot));

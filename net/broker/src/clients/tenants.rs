@@ -40,14 +40,6 @@ impl TenantTable {
         self.by_name.get(name).copied()
     }
 
-    /// Finds or creates a tenant. The flag is true if it is new to this shard, which must then notify the others.
-    pub(crate) fn intern(&mut self, name: &TenantName) -> Option<(Arc<TenantCtx>, bool)> {
-        if let Some(&idx) = self.by_name.get(name) {
-            return Some((self.ctx(idx).clone(), false));
-        }
-        Some((self.refresh(name)?, true))
-    }
-
     /// Adds a tenant that another shard announced, and returns true if it is new. An existing entry is kept, because a
     /// reload may have updated it.
     pub(crate) fn learn(&mut self, tenant: &Arc<TenantCtx>) -> bool {

@@ -46,7 +46,7 @@ impl Clients {
                 self.slowed_at = self.now;
                 let detail = "a client is slowed down, because its tenant has used up a rate";
                 let event = Event::of(EventKind::OutOfTenantResource, conn.session.client(), detail);
-                self.report(event.because_of(rate.setting()));
+                self.report(&event.because_of(rate.setting()));
             }
             self.schedule(slot);
         }

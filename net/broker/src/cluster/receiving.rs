@@ -150,15 +150,10 @@ pub(crate) fn receive_run<'a>(
     let Some(tenant) = find_tenant(hub, last.tenant) else { return hub.clients.metrics.forwards_received.add(1) };
     let message = MessageView { payload, ..last.message };
     let may_skip_router = message.qos == QoS::AtMostOnce && !hub.router.has_fifo(message.publisher);
-    let matches = may_skip_router.then(|| hub.services.matches(tenant, message.topic, &mut hub.clients.work));
+    let matches = may_skip_router.then(|| hub.services.quietly().matches(tenant, message.topic, &mut hub.clients.work));
     let Some(places) = matches.as_ref().and_then(|matches| only_live(matches, hub.clients.shard)) else {
-        return receive_forward(
-            hub,
-            node,
-            shard,
-            &frames::Forward { message, ..*last },
-            target_of(last, Standing::Full),
-        );
+        let forward = frames::Forward { message, ..*last };
+        return receive_forward(hub, node, shard, &forward, target_of(last, Standing::Full));
     };
     let mut received = 1;
     hub.clients.deliver_run(tenant, &message, places, |clients| {

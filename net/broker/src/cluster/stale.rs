@@ -110,11 +110,8 @@ impl Stale {
     /// Closes a connection whose current packet may be outdated, and returns true then.
     #[inline(never)]
     pub(crate) fn close_if_stale(&self, clients: &mut Clients, slot: Slot, expects_answer: bool) -> bool {
-        let is_stale = self
-            .doubt
-            .as_ref()
-            .zip(clients.conns.get(slot))
-            .is_some_and(|(doubt, conn)| doubt.is_stale(clients.now, conn, expects_answer));
+        let Some((doubt, conn)) = self.doubt.as_ref().zip(clients.conns.get(slot)) else { return false };
+        let is_stale = doubt.is_stale(clients.now, conn, expects_answer);
         if is_stale {
             close_stale(clients, slot);
         }
@@ -153,10 +150,8 @@ impl Stale {
 /// Closes the connections whose CONNECT was read before the pause, and has no answer yet.
 fn close_unanswered(clients: &mut Clients) {
     let is_unanswered = |conn: &Conn| !conn.closing && !conn.session.is_connected() && !conn.session.wants_packets();
-    for place in 0..clients.conns.bound() {
-        if let Some(slot) = clients.conns.at(place).filter(|slot| clients.conns.get(*slot).is_some_and(is_unanswered)) {
-            close_stale(clients, slot);
-        }
+    for slot in Vec::from_iter(clients.conns.iter().filter(|conn| is_unanswered(conn)).map(|conn| conn.slot)) {
+        close_stale(clients, slot);
     }
 }
 

@@ -9,7 +9,7 @@ use crate::disconnect::drain;
 use crate::hub::Hub;
 use crate::hub::port::{Awaited, Port};
 use crate::mutation::Mutation;
-use crate::session::decisions::Questions;
+use crate::session::decisions::{self, TopicService};
 use crate::session::revocation::{Revocation, end_if_distrusted};
 use bifro_core::client::Client;
 use bifro_core::event::EventKind;
@@ -18,7 +18,6 @@ use bifro_core::nodes::Nodes;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
 use bifro_core::time::Calendar;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::Expulsion;
 use bifro_process::Bans;
 use std::sync::Arc;
 
@@ -88,9 +87,9 @@ impl Admission {
     }
 
     /// Assigns an authenticated client to its tenant, unless it is banned or must wait for a decision on its will.
-    pub(crate) fn identify(&self, hub: &mut Hub, questions: &Questions, slot: Slot, client: &Client) {
+    pub(crate) fn identify(&self, hub: &mut Hub, service: Option<&dyn TopicService>, slot: Slot, client: &Client) {
         let is_stopped = self.refuse_if_banned(&mut hub.clients, slot, |bans| bans.of_client(client))
-            || questions.ask_about_will(&hub.clients, slot, client);
+            || service.is_some_and(|service| decisions::ask_about_will(service, &hub.clients, slot, client));
         if is_stopped {
             return;
         }
@@ -146,9 +145,7 @@ impl Admission {
         find: impl FnOnce(&dyn Bans) -> Option<&str>,
     ) -> bool {
         let Some(detail) = self.bans.as_deref().and_then(find) else { return false };
-        let (reason, kind) = (Reason::BANNED, EventKind::NotAuthorizedClient);
-        let expulsion = Expulsion { reason, kind, detail, server_reference: None, publishes_will: false };
-        clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out));
+        clients.expel(slot, Reason::BANNED, EventKind::NotAuthorizedClient, detail, false);
         true
     }
 }

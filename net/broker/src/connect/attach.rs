@@ -5,10 +5,10 @@ use crate::announce::presence::Presence;
 use crate::announce::wills;
 use crate::clients::Clients;
 use crate::disconnect::wills::KeptWills;
-use crate::hub::port::{Awaited, Port};
+use crate::hub::port::Port;
 use crate::hub::{Hub, blobs};
 use crate::publish::Event;
-use bifro_core::ids::{ReqId, Slot};
+use bifro_core::ids::Slot;
 use bifro_core::ports::{Attached, PortError};
 
 pub(crate) fn discard(clients: &mut Clients, services: &mut Port, kept: &KeptWills, presence: &Presence, slot: Slot) {
@@ -25,17 +25,7 @@ pub(crate) fn handle_discarded(clients: &mut Clients, slot: Slot) {
     clients.with_session(slot, |session, cx, out| session.handle_attached(cx, Ok(Box::default()), out));
 }
 
-pub(crate) fn handle_attached(
-    hub: &mut Hub,
-    kept: &mut KeptWills,
-    req: ReqId,
-    mut result: Result<Box<Attached>, PortError>,
-) {
-    let slot = match hub.services.requests.remove(&req) {
-        Some(Awaited::Attach(slot) | Awaited::Discard(slot)) => slot,
-        Some(Awaited::KeepWill(slot)) => return handle_will_inbox(hub, kept, slot, result.ok().as_deref()),
-        _ => return,
-    };
+pub(crate) fn handle_attached(hub: &mut Hub, slot: Slot, mut result: Result<Box<Attached>, PortError>) {
     hub.clients.handshake_answered(slot);
     if let Ok(attached) = &mut result {
         for resent in attached.in_flight.iter_mut().filter(|in_flight| !in_flight.released) {
@@ -51,7 +41,7 @@ pub(crate) fn handle_attached(
 }
 
 /// The inbox for a transient session's will is attached, or refused. The session goes on as after a discard.
-fn handle_will_inbox(hub: &mut Hub, kept: &mut KeptWills, slot: Slot, attached: Option<&Attached>) {
+pub(crate) fn handle_will_inbox(hub: &mut Hub, kept: &mut KeptWills, slot: Slot, attached: Option<&Attached>) {
     if let Some(attached) = attached {
         wills::publish_inherited(hub, slot, attached);
         let is_stored = kept.handle_attached(slot, attached);
@@ -60,14 +50,4 @@ fn handle_will_inbox(hub: &mut Hub, kept: &mut KeptWills, slot: Slot, attached: 
         }
     }
     hub.services.discard(&mut hub.clients, slot);
-}
-
-/// The services want the session to repeat its request.
-pub(crate) fn ask_again(clients: &mut Clients, services: &mut Port, req: ReqId) {
-    if let Some(Awaited::Attach(slot) | Awaited::Discard(slot) | Awaited::KeepWill(slot)) =
-        services.requests.remove(&req)
-    {
-        clients.handshake_answered(slot);
-        clients.with_session(slot, |session, cx, out| session.attach_again(cx, out));
-    }
 }

@@ -1,17 +1,14 @@
 //! Detects from the first bytes that a client uses another protocol than its listener, usually on the wrong port.
 
+const PROXY_ADVICE: &str =
+    "a proxy has sent a PROXY header, which the listener does not expect: set proxy_protocol and proxy_trusted";
+
 /// Prefixes of other protocols, each with advice for the operator.
 const GREETINGS: [(&[u8], &str); 4] = [
     (b"\x16\x03", "the client speaks TLS, and the listener does not: use a listener with protocol = \"tls\""),
     (b"GET ", "the client speaks HTTP or WebSocket, and the listener does not: use a listener with protocol = \"ws\""),
-    (
-        b"PROXY ",
-        "a proxy has sent a PROXY header, which the listener does not expect: set proxy_protocol and proxy_trusted",
-    ),
-    (
-        b"\r\n\r\n\0\r\nQUIT\n",
-        "a proxy has sent a PROXY header, which the listener does not expect: set proxy_protocol and proxy_trusted",
-    ),
+    (b"PROXY ", PROXY_ADVICE),
+    (b"\r\n\r\n\0\r\nQUIT\n", PROXY_ADVICE),
 ];
 
 /// Returns advice for the log if `bytes` begin like another known protocol.

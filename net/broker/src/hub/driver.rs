@@ -2,7 +2,6 @@
 
 use super::blobs;
 use super::last_words::{LastStep, LastWords};
-use super::operators::OperatorPublishes;
 use super::peers::{Peers, ShardMessage};
 use super::port::Port;
 use super::remotes::Remotes;
@@ -30,7 +29,6 @@ pub(super) struct ShardDriver<'a> {
     pub(super) services: &'a mut Port,
     pub(super) remotes: &'a mut Remotes,
     pub(super) peers: &'a mut Peers,
-    pub(super) operators: &'a mut OperatorPublishes,
     pub(super) last_words: &'a mut LastWords,
     pub(super) slow_receiver: Option<Slot>,
 }
@@ -50,10 +48,10 @@ impl ShardDriver<'_> {
         let client = self.clients.conns.get(conn).and_then(|conn| conn.session.client());
         let detail =
             "a publish failed: the connection is closed, because an MQTT 3 client retries only after a reconnect";
-        self.clients.report(Report::of(EventKind::PubDistError, client, detail));
+        self.clients.report(&Report::of(EventKind::PubDistError, client, detail));
         // The log has the event above once for all clients, so this client's own line must give the cause too.
         let (reason, event) = (Reason::IMPLEMENTATION_SPECIFIC_ERROR, Report::of(EventKind::ByServer, None, detail));
-        self.clients.with_session(conn, |session, cx, out| session.put_out(cx, reason, event, out));
+        self.clients.put_out(conn, reason, event);
     }
 
     fn ask(&mut self, req: ReqId, request: ServiceRequest<'_>) {
@@ -92,7 +90,7 @@ impl Driver for ShardDriver<'_> {
             }
             Effect::WaitFor { receiver, publish } => self.clients.wait_for(receiver, publish),
             Effect::Answer { conn, token, outcome } => self.answer(conn, token, outcome),
-            Effect::AnswerOperator(req, outcome) => self.operators.answer(self.clients, req, outcome),
+            Effect::AnswerOperator(req, outcome) => self.services.answer_operator(self.clients, req, outcome),
             Effect::CloseTakenOver(conn) => self.clients.close(conn, Reason::SESSION_TAKEN_OVER),
             Effect::CloseUnanswered(conn) => self.close_unanswered(conn),
             Effect::Detach(departure) => {
@@ -118,7 +116,7 @@ impl Driver for ShardDriver<'_> {
                 }
             }
             Effect::Reply(caller, reply) => self.remotes.send_reply(caller, reply),
-            Effect::Report(report) => self.clients.emit(report),
+            Effect::Report(report) => self.clients.report(report),
         }
     }
 
@@ -144,11 +142,11 @@ impl Driver for ShardDriver<'_> {
     }
 
     fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Rc<Matches> {
-        self.services.matches(tenant, topic, &mut self.clients.work)
+        self.services.quietly().matches(tenant, topic, &mut self.clients.work)
     }
 
     fn make_blob(&mut self, payload: &[u8], matches: &Matches, is_retained: bool) -> Option<Arc<Blob>> {
-        self.services.make_blob(payload, matches, is_retained)
+        self.services.quietly().make_blob(payload, matches, is_retained)
     }
 
     fn connected(&self, conn: Slot) -> Option<Version> {
@@ -157,10 +155,8 @@ impl Driver for ShardDriver<'_> {
     }
 
     fn is_ending(&self, conn: Slot) -> bool {
-        self.clients
-            .conns
-            .get(conn)
-            .is_some_and(|conn| conn.activity.ending.broken || conn.activity.ending.is_taken_over)
+        let ending = self.clients.conns.get(conn).map(|conn| conn.activity.ending);
+        ending.is_some_and(|ending| ending.broken || ending.is_taken_over)
     }
 
     fn answers_next(&self, conn: Slot, token: PublishToken) -> bool {

@@ -10,14 +10,13 @@
 //! | other shards | [`peers`] |
 //! | other nodes | [`remotes`] |
 //!
-//! The answer goes to the publisher's session, to [`operators`], or to [`last_words`].
+//! The answer goes to the publisher's session, to an operator, or to [`last_words`].
 //!
 //! An operation gets the [`Hub`] if it routes or needs most of these ways. Any other gets only the fields that it uses.
 
 pub(crate) mod blobs;
 mod driver;
 pub(crate) mod last_words;
-mod operators;
 pub(crate) mod peers;
 pub(crate) mod port;
 pub(crate) mod remotes;
@@ -36,7 +35,6 @@ use bifro_mqtt::session::PublishToken;
 use bifro_services::{DelayEnvelope, RangeServices};
 use driver::ShardDriver;
 use last_words::LastWords;
-use operators::OperatorPublishes;
 use peers::{Peers, ShardMessage};
 use port::Port;
 use remotes::Remotes;
@@ -66,7 +64,6 @@ pub(crate) struct Hub {
     pub(crate) peers: Peers,
     pub(crate) remotes: Remotes,
     pub(crate) senders: Senders,
-    pub(crate) operators: OperatorPublishes,
     pub(crate) last_words: LastWords,
 }
 
@@ -83,7 +80,6 @@ impl Hub {
             services: Port::new(services),
             remotes: Remotes::default(),
             senders: Senders::default(),
-            operators: OperatorPublishes::default(),
             last_words: LastWords::default(),
         }
     }
@@ -91,8 +87,8 @@ impl Hub {
     /// Passes an event to the router.
     #[inline(always)]
     pub(crate) fn route(&mut self, event: Event<'_>) {
-        let Self { router, clients, services, remotes, peers, operators, last_words, .. } = self;
-        let mut driver = ShardDriver { clients, services, remotes, peers, operators, last_words, slow_receiver: None };
+        let Self { router, clients, services, remotes, peers, last_words, .. } = self;
+        let mut driver = ShardDriver { clients, services, remotes, peers, last_words, slow_receiver: None };
         router.handle(event, &mut driver);
     }
 
@@ -122,7 +118,7 @@ impl Hub {
             }
             Some(Err(error)) => {
                 self.clients.metrics.delayed_refused.add(1);
-                self.clients.report(Report::of(EventKind::InvalidTopic, Some(client), error.text()).on(view.topic));
+                self.clients.report(&Report::of(EventKind::InvalidTopic, Some(client), error.text()).on(view.topic));
                 return false;
             }
         }
@@ -166,11 +162,12 @@ impl Hub {
 
     /// Looks up a tenant by name. A new one is first announced to this shard's services and to the other shards.
     pub(crate) fn intern_tenant(&mut self, name: &TenantName) -> Option<Arc<TenantCtx>> {
-        let (tenant, is_new) = self.clients.tenants.intern(name)?;
-        if is_new {
-            self.services.ask().set_tenant(tenant.clone());
-            self.peers.broadcast(|| ShardMessage::Tenant(tenant.clone()));
+        if let Some(known) = self.clients.tenants.find(name) {
+            return Some(self.clients.tenants.ctx(known).clone());
         }
+        let tenant = self.clients.tenants.refresh(name)?;
+        self.services.ask().set_tenant(tenant.clone());
+        self.peers.broadcast(|| ShardMessage::Tenant(tenant.clone()));
         Some(tenant)
     }
 

@@ -5,18 +5,16 @@ use super::remotes::Remotes;
 use crate::clients::tenants::TenantTable;
 use crate::clients::{BlobKey, Clients};
 use bifro_core::admin::Reply;
-use bifro_core::blob::Blob;
 use bifro_core::client::Client;
 use bifro_core::delayed::DueMessage;
 use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
-use bifro_core::ports::{AttachTerms, Completion, InboxRequest, Matches, Out, OwnerRef, PortError, StoredPublish};
+use bifro_core::ports::{AttachTerms, Completion, InboxRequest, Out, OwnerRef, PortError, StoredPublish};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use bifro_mqtt::packet::PacketId;
-use bifro_mqtt::session::Token;
+use bifro_mqtt::session::{Published, Token};
 use bifro_services::{Message, RangeServices};
 use hashbrown::HashMap;
-use std::rc::Rc;
 use std::sync::Arc;
 
 /// What an open request is for.
@@ -54,6 +52,8 @@ pub(crate) enum Awaited {
     DelayedBlob(TenantIdx, Box<DueMessage>),
     /// The blob of an operator's retained message is staged.
     OperatorBlob(Box<Retention>),
+    /// The router has an operator's message of so many bytes.
+    OperatorPublish { tenant: TenantIdx, bytes: u64, reply: Reply<Published> },
     /// An operator sets a retained message.
     OperatorRetain(Reply<Result<(), PortError>>),
 }
@@ -98,6 +98,11 @@ impl Port {
         &mut self.services
     }
 
+    /// Returns the services for a call that leaves nothing to drain.
+    pub(crate) const fn quietly(&mut self) -> &mut RangeServices {
+        &mut self.services
+    }
+
     pub(crate) const fn peek(&self) -> &RangeServices {
         &self.services
     }
@@ -133,14 +138,6 @@ impl Port {
         self.ask().set_calendar(calendar);
     }
 
-    pub(crate) fn matches(&mut self, tenant: TenantIdx, topic: &str, work: &mut usize) -> Rc<Matches> {
-        self.services.matches(tenant, topic, work)
-    }
-
-    pub(crate) fn make_blob(&mut self, payload: &[u8], matches: &Matches, is_retained: bool) -> Option<Arc<Blob>> {
-        self.services.make_blob(payload, matches, is_retained)
-    }
-
     pub(crate) const fn next_id(&mut self) -> ReqId {
         self.last_id += 1;
         ReqId(self.last_id)
@@ -156,11 +153,8 @@ impl Port {
     /// Returns the id for the one request that a handshake waits for. It is forgotten if the session ends first.
     pub(crate) fn expect_for_handshake(&mut self, clients: &mut Clients, slot: Slot, awaited: Awaited) -> ReqId {
         let req = self.expect(awaited);
-        clients
-            .conns
-            .get_mut(slot)
-            .expect("the request of a handshake is forgotten before its connection")
-            .await_answer(req);
+        let conn = clients.conns.get_mut(slot).expect("the request of a handshake is forgotten before its connection");
+        conn.await_answer(req);
         req
     }
 
@@ -194,10 +188,6 @@ impl Port {
         self.asked |= self.services.begin_turn(now);
     }
 
-    pub(crate) fn note_idle(&mut self, now: Instant) {
-        self.services.note_idle(now);
-    }
-
     /// Calls [`RangeServices::poll`] and records whether there is output to drain.
     pub(crate) fn poll(&mut self, now: Instant) -> bool {
         let worked = self.services.poll(now);
@@ -209,6 +199,17 @@ impl Port {
     pub(crate) fn end_turn(&mut self, now: Instant) -> bool {
         self.asked |= self.services.end_turn(now);
         self.asked
+    }
+
+    /// Ends an [`Awaited::OperatorPublish`].
+    pub(crate) fn answer_operator(&mut self, clients: &mut Clients, req: ReqId, outcome: Published) {
+        let Some(Awaited::OperatorPublish { tenant, bytes, reply }) = self.requests.remove(&req) else { return };
+        if matches!(outcome, Published::Done { .. }) {
+            let traffic = clients.outboxes.traffic.of(tenant);
+            traffic.messages_received.add(1);
+            traffic.bytes_received.add(bytes);
+        }
+        reply.send(outcome);
     }
 
     pub(crate) fn skip_internal(&mut self, now: Instant, stored: StoredPublish) {

@@ -79,13 +79,8 @@ impl Deadlines {
 
     pub(super) fn validate(&self, pending: &ByRequest<Pending>) {
         assert!(self.queue.iter().is_sorted_by_key(|(at, _)| at));
-        let timed = self
-            .queue
-            .iter()
-            .map(|(_, id)| id)
-            .chain(&self.overdue)
-            .chain(&self.untold)
-            .filter(|id| pending.contains_key(*id));
+        let ids = self.queue.iter().map(|(_, id)| id).chain(&self.overdue).chain(&self.untold);
+        let timed = ids.filter(|id| pending.contains_key(*id));
         assert_eq!(timed.count(), pending.len(), "every pending publish has one deadline");
     }
 }

@@ -177,11 +177,17 @@ impl Router {
 
     /// Sends a request to the services.
     #[inline(always)]
-    pub(super) fn ask(&mut self, request: ServiceRequest<'_>, awaited: Awaited, driver: &mut impl Driver) -> ReqId {
+    pub(super) fn ask(&mut self, request: ServiceRequest<'_>, awaited: Awaited, driver: &mut impl Driver) {
         let req = driver.next_id();
         self.requests.insert(req, awaited);
         driver.apply(Effect::Ask(req, request));
-        req
+    }
+
+    /// Sends a request to the services. Its answer completes one part of `publish`, if there is one.
+    pub(super) fn ask_for(&mut self, publish: Option<ReqId>, request: ServiceRequest<'_>, driver: &mut impl Driver) {
+        let req = driver.next_id();
+        self.requests.extend(publish.map(|id| (req, Awaited::Part(id))));
+        driver.apply(Effect::Ask(req, request));
     }
 
     /// Whether messages are under way that nobody would repeat. A shard that stops waits for them.

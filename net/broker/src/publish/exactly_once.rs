@@ -17,7 +17,7 @@
 use super::event::Awaited;
 use super::outbox::Destination;
 use super::pending::{Ack, Waiter};
-use super::{Driver, Effect, NodeReply, Router, ServiceRequest};
+use super::{Driver, NodeReply, Router, ServiceRequest};
 use crate::mutation::Mutation;
 use bifro_core::client::Version;
 use bifro_core::delivered::Over;
@@ -245,12 +245,8 @@ impl Router {
     ) {
         let mut parts = 0;
         for range in holders.ranges {
-            let req = driver.next_id();
-            self.requests.extend(publish.map(|id| (req, Awaited::Part(id))));
-            driver.apply(Effect::Ask(
-                req,
-                ServiceRequest::Inbox(range, InboxRequest::Forget { origin: over.origin, in_doubt: over.in_doubt }),
-            ));
+            let request = InboxRequest::Forget { origin: over.origin, in_doubt: over.in_doubt };
+            self.ask_for(publish, ServiceRequest::Inbox(range, request), driver);
             parts += 1;
         }
         for node in holders.nodes {

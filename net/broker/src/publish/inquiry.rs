@@ -8,13 +8,12 @@
 //! notes its process (`RangeServices::note_given`). If that process dies, its group counts as served.
 //! If the sender has no range, it remembers by itself which nodes with such members it has asked.
 
-use super::Effect;
 use super::event::Awaited;
 use super::exactly_once::Exchange;
 use super::message::Peer;
 use super::nodes::Open;
 use super::pending::{Pending, Waiter};
-use super::{Caller, Driver, NodeRequest, Router, ServiceRequest};
+use super::{Caller, Driver, Effect, NodeRequest, Router, ServiceRequest};
 use crate::mutation::Mutation;
 use bifro_core::delivered::content_of;
 use bifro_core::ids::{RangeIdx, ReqId};

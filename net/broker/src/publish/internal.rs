@@ -4,7 +4,6 @@
 //! Most internal publishes belong to a range that this shard leads, which stores them until they are done. If the
 //! leadership ends first, the next leader begins again, with the same [number](super::numbered).
 
-use super::event::Awaited;
 use super::outbox::Destination;
 use super::pending::{Ack, Waiter};
 use super::routing::{Publish, Scope};
@@ -115,9 +114,7 @@ impl Router {
     pub(super) fn unstore(&mut self, id: ReqId, part: Option<ReqId>, driver: &mut impl Driver) -> bool {
         let internal = self.internals.get(&id).filter(|internal| internal.state(driver) != InternalState::Gone);
         let Some(stored) = internal.and_then(InternalPublish::stored) else { return false };
-        let req = driver.next_id();
-        self.requests.extend(part.map(|id| (req, Awaited::Part(id))));
-        driver.apply(Effect::Ask(req, ServiceRequest::FinishInternal(stored)));
+        self.ask_for(part, ServiceRequest::FinishInternal(stored), driver);
         true
     }
 
@@ -132,8 +129,7 @@ impl Router {
         self.unstore(id, None, driver);
         let Some(internal) = self.internals.remove(&id) else { return };
         if let Some(stored) = internal.stored().filter(|_| internal.is_delayed()) {
-            let req = driver.next_id();
-            driver.apply(Effect::Ask(req, ServiceRequest::VacateInternal(stored)));
+            self.ask_for(None, ServiceRequest::VacateInternal(stored), driver);
         }
         if let Principal::Connection(conn) = internal.principal {
             driver.apply(Effect::InternalDone(conn));

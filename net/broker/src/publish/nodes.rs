@@ -50,12 +50,8 @@ pub(super) struct Receivers {
 
 impl Receivers {
     fn destinations(&self, node: NodeIdx) -> SmallVec<Destination, 4> {
-        self.ranges
-            .iter()
-            .copied()
-            .map(Destination::Range)
-            .chain(self.has_others.then_some(Destination::Node(node)))
-            .collect()
+        let ranges = self.ranges.iter().copied().map(Destination::Range);
+        ranges.chain(self.has_others.then_some(Destination::Node(node))).collect()
     }
 }
 
@@ -367,9 +363,7 @@ impl Router {
 
     /// A node has lost a leadership, so messages on their way to it may miss the sessions of that range.
     pub(super) fn fail_forwards(&mut self, node: NodeIdx, range: RangeIdx, driver: &mut impl Driver) {
-        let Some(state) = self.nodes.get_mut(&node) else {
-            return;
-        };
+        let Some(state) = self.nodes.get_mut(&node) else { return };
         // A message that is for other receivers on that node too goes on for them.
         let goes_on = |open: &Open| match open {
             Open::Forward(_, receivers) => receivers.has_others || receivers.ranges.len() > 1,

@@ -87,20 +87,18 @@ impl Router {
     pub(super) fn enter(&mut self, waiter: Waiter, exchange: Option<Box<Exchange>>, driver: &mut impl Driver) -> ReqId {
         let id = driver.next_id();
         let since = driver.now();
-        self.pending.insert(
-            id,
-            Pending {
-                waiter,
-                since,
-                progress_at: Some(since),
-                parts: 1,
-                matched: false,
-                failed: None,
-                exchange,
-                kept: None,
-                behind: 0,
-            },
-        );
+        let pending = Pending {
+            waiter,
+            since,
+            progress_at: Some(since),
+            parts: 1,
+            matched: false,
+            failed: None,
+            exchange,
+            kept: None,
+            behind: 0,
+        };
+        self.pending.insert(id, pending);
         self.deadlines.push(since + self.settings.publish_deadline, id, &self.pending);
         id
     }

@@ -2,8 +2,7 @@
 
 use super::outbox::{Destination, Parcel, RETRY_INTERVAL};
 use super::pending::Ack;
-use super::routing::note_missed;
-use super::routing::{Publish, Scope, in_ranges};
+use super::routing::{Publish, Scope, in_ranges, note_missed};
 use super::{Driver, Router};
 use crate::mutation::Mutation;
 use bifro_core::ids::{NodeIdx, ReqId};

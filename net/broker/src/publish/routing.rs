@@ -2,13 +2,12 @@
 //!
 //! A message from another node is never forwarded to a third.
 
-use super::Effect;
 use super::certificates::SPARKPLUG;
 use super::exactly_once::Exchange;
 use super::outbox::Destination;
 use super::pending::{Ack, Waiter};
 use super::shared::MemberOf;
-use super::{Caller, Driver, Forward, Router, Target};
+use super::{Caller, Driver, Effect, Forward, Router, Target};
 use crate::mutation::Mutation;
 use bifro_core::blob::BLOB_BYTES_MIN;
 use bifro_core::client::Client;
@@ -150,12 +149,8 @@ impl Router {
             Target::Connections => Scope::Connections,
             Target::Member { filter, name, ordered, worst } => {
                 let group = GroupName { name: name.into(), ordered };
-                Scope::Member(Rc::new(MemberOf {
-                    filter: filter.into(),
-                    group,
-                    worst,
-                    followed: driver.followed_by(caller),
-                }))
+                let followed = driver.followed_by(caller);
+                Scope::Member(Rc::new(MemberOf { filter: filter.into(), group, worst, followed }))
             }
         };
         if forward.view.blob.is_some() {
@@ -191,12 +186,8 @@ impl Router {
                 }
             }
             Scope::Ranges { ref ranges, followed } => {
-                self.insert_into_inboxes(
-                    publish,
-                    &in_ranges(matches, ranges),
-                    |lead| lead.is_followed(followed),
-                    driver,
-                );
+                let matches = &in_ranges(matches, ranges);
+                self.insert_into_inboxes(publish, matches, |lead| lead.is_followed(followed), driver);
             }
             Scope::Member(ref member) => self.offer_to_member(publish, member, matches, driver),
         }

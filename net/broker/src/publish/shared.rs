@@ -142,12 +142,8 @@ impl Router {
     pub(super) fn offer_again(&mut self, publish: &mut Publish<'_>, group: &Arc<GroupMatch>, driver: &mut impl Driver) {
         if !self.exchange_of(publish.ack).is_some_and(|exchange| exchange.groups.include(group)) {
             let is_handed_back = publish.ack.id().is_some_and(|id| self.is_handed_back(id));
-            self.begin_offer(
-                publish,
-                group.clone(),
-                if is_handed_back { Terms::HandedBack } else { Terms::Published },
-                driver,
-            );
+            let terms = if is_handed_back { Terms::HandedBack } else { Terms::Published };
+            self.begin_offer(publish, group.clone(), terms, driver);
         }
     }
 
@@ -333,14 +329,10 @@ impl Router {
         if let (Some(exchange), Some(origin), Some(nonce)) = (self.exchange(id), &offer.origin, offer.giver) {
             exchange.given.push(Given { group: origin.group, nonce: nonce.get() });
         }
+        let group = Destination::of(offer.tenant, &offer.group);
         match failure {
             Failure::Refused(error) if !self.outlasts_refusal(id, driver) => self.part_done(id, Err(error), driver),
-            _ => self.miss(
-                id,
-                &[Destination::of(offer.tenant, &offer.group)],
-                matches!(failure, Failure::InDoubt),
-                driver,
-            ),
+            _ => self.miss(id, &[group], matches!(failure, Failure::InDoubt), driver),
         }
     }
 

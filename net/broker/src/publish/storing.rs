@@ -182,18 +182,17 @@ impl Router {
 
     /// This node has lost the leadership of this range.
     pub(super) fn fail_insertions(&mut self, range: RangeIdx, driver: &mut impl Driver) {
+        let is_kept = |id: &ReqId| self.pending.get(id).is_some_and(|pending| pending.kept.is_some());
         let mut lost = Vec::new();
         self.requests.retain(|_, awaited| match awaited {
-            Awaited::Insertion(id, of)
-                if range == *of && self.pending.get(id).is_some_and(|pending| pending.kept.is_some()) =>
-            {
-                lost.push((*id, *of));
+            Awaited::Insertion(id, of) if range == *of && is_kept(id) => {
+                lost.push(*id);
                 false
             }
             _ => true,
         });
         bifro_core::sort::ascending(&mut lost);
-        lost.into_iter().for_each(|(id, range)| self.insertion_missed(id, range, driver));
+        lost.into_iter().for_each(|id| self.insertion_missed(id, range, driver));
     }
 }
 

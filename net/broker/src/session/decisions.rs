@@ -7,8 +7,7 @@ use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ShardId, Slot};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::{Cx, Expulsion, Question};
-use std::sync::Arc;
+use bifro_mqtt::session::{Cx, Question};
 use std::time::Duration;
 
 /// Decides which topics clients may use.
@@ -30,60 +29,45 @@ pub struct Decisions {
     pub valid_for: Duration,
 }
 
-/// Asks the [`TopicService`], if there is one.
-#[derive(Default)]
-pub(crate) struct Questions {
-    pub(crate) service: Option<Arc<dyn TopicService>>,
+/// Returns whether the packet must wait for an answer.
+#[inline(never)]
+pub(crate) fn ask_about_packet(
+    service: &dyn TopicService,
+    clients: &mut Clients,
+    slot: Slot,
+    packet: &Packet<'_>,
+) -> bool {
+    let Some(conn) = clients.conns.get_mut(slot) else { return false };
+    let (tenant, authorizer) = (clients.tenants.ctx(conn.session.tenant()), &*clients.authorizer);
+    let cx = Cx { now: clients.now, tenant, authorizer, over_budget: false, delays: clients.delays.as_ref() };
+    let Some((question, client)) = conn.session.question(&cx, packet).zip(conn.session.client()) else { return false };
+    service.ask(clients.shard, slot, client.clone(), question);
+    clients.pause(slot, PauseReasons::DECISION);
+    true
 }
 
-impl Questions {
-    /// Returns whether the packet must wait for an answer.
-    #[inline(never)]
-    pub(crate) fn ask_about_packet(&self, clients: &mut Clients, slot: Slot, packet: &Packet<'_>) -> bool {
-        let (Some(service), Some(conn)) = (&self.service, clients.conns.get_mut(slot)) else {
-            return false;
-        };
-        let (tenant, authorizer) = (clients.tenants.ctx(conn.session.tenant()), &*clients.authorizer);
-        let cx = Cx { now: clients.now, tenant, authorizer, over_budget: false, delays: clients.delays.as_ref() };
-        let Some((question, client)) = conn.session.question(&cx, packet).zip(conn.session.client()) else {
-            return false;
-        };
-        service.ask(clients.shard, slot, client.clone(), question);
-        clients.pause(slot, PauseReasons::DECISION);
-        true
-    }
-
-    /// Returns whether the CONNECT must wait for an answer.
-    pub(crate) fn ask_about_will(&self, clients: &Clients, slot: Slot, client: &Client) -> bool {
-        let Some(service) = &self.service else { return false };
-        let Some(question) = clients.conns.get(slot).and_then(|conn| conn.session.will_question()) else {
-            return false;
-        };
-        service.ask(clients.shard, slot, client.clone(), question);
-        true
-    }
+/// Returns whether the CONNECT must wait for an answer.
+pub(crate) fn ask_about_will(service: &dyn TopicService, clients: &Clients, slot: Slot, client: &Client) -> bool {
+    let Some(question) = clients.conns.get(slot).and_then(|conn| conn.session.will_question()) else { return false };
+    service.ask(clients.shard, slot, client.clone(), question);
+    true
 }
 
 /// Passes an answer to its session. Returns the client if its CONNECT has waited for it, and may go on.
-pub(crate) fn take(
-    clients: &mut Clients,
-    Decisions { slot, question, allowed, valid_for }: Decisions,
-) -> Option<Client> {
+pub(crate) fn take(clients: &mut Clients, answer: Decisions) -> Option<Client> {
+    let Decisions { slot, question, allowed, valid_for } = answer;
     let session = &clients.conns.get(slot).filter(|conn| !conn.session.is_closed())?.session;
     let (client, is_connecting) = (session.client().cloned(), session.will_question().is_some());
     match allowed {
         Ok(allowed) => {
-            clients
-                .with_session(slot, |session, cx, _| session.handle_decisions(question, &allowed, cx.now + valid_for));
+            let until = clients.now + valid_for;
+            clients.with_session(slot, |session, _, _| session.handle_decisions(question, &allowed, until));
             client.filter(|_| is_connecting)
         }
         // A denial would drop the message. After this the client comes again, and repeats it.
         Err(cause) => {
-            clients.report(Event::of(EventKind::AuthError, client.as_ref(), &*cause));
-            let (reason, kind, detail) =
-                (Reason::SERVER_BUSY, EventKind::ByServer, "permissions cannot be checked now");
-            let expulsion = Expulsion { reason, kind, detail, server_reference: None, publishes_will: true };
-            clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out));
+            clients.report(&Event::of(EventKind::AuthError, client.as_ref(), &*cause));
+            clients.expel(slot, Reason::SERVER_BUSY, EventKind::ByServer, "permissions cannot be checked now", true);
             None
         }
     }

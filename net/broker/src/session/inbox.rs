@@ -41,16 +41,3 @@ pub(crate) fn release(clients: &Clients, services: &mut Port, slot: Slot, packet
     let origin = Origin::new(inbox, epoch, packet_id.get(), 0);
     services.ask().ask_inbox(clients.now, req, inbox.0, InboxRequest::Release(origin));
 }
-
-/// The step of [`hold`] or [`release`] is durable.
-pub(crate) fn handle_stored(clients: &mut Clients, step: &Awaited) {
-    match *step {
-        Awaited::Held(slot, packet_id) => {
-            clients.with_session(slot, |session, cx, out| session.handle_held(cx, packet_id, out));
-        }
-        Awaited::Released(slot, packet_id) => {
-            clients.with_session(slot, |session, _, out| session.handle_released(packet_id, out));
-        }
-        _ => {}
-    }
-}

@@ -10,7 +10,6 @@ use crate::hub::port::{Awaited, Port};
 use bifro_core::event::EventKind;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::Expulsion;
 use bifro_process::RevokedUsers;
 use hashbrown::{HashMap, HashSet};
 use std::sync::Arc;
@@ -54,9 +53,7 @@ fn end_if_groundless(clients: &mut Clients, slot: Slot) {
 }
 
 fn expel(clients: &mut Clients, slot: Slot, detail: &'static str) {
-    let (reason, kind) = (Reason::NOT_AUTHORIZED, EventKind::NotAuthorizedClient);
-    let expulsion = Expulsion { reason, kind, detail, server_reference: None, publishes_will: false };
-    clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out));
+    clients.expel(slot, Reason::NOT_AUTHORIZED, EventKind::NotAuthorizedClient, detail, false);
 }
 
 impl Revocation {

@@ -8,45 +8,33 @@ use crate::hub::port::{Awaited, Port};
 use crate::publish::Event;
 use bifro_core::ids::{ReqId, Slot, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{GroupName, HandedBack, InboxRequest, PortError, Receiver, SubOptions, Subscribed};
-use bifro_mqtt::session::Token;
+use bifro_core::ports::{GroupName, HandedBack, InboxRequest, PortError, Receiver, SubOptions};
+use bifro_mqtt::session::{Token, split_filter};
 use std::rc::Rc;
 use std::sync::Arc;
 
 /// Subscriptions of closed connections that are removed per turn. Each takes a few microseconds.
 const REMOVALS_PER_TURN: usize = if cfg!(test) { 2 } else { 2_048 };
 
-/// A subscription as the session asks for it.
-pub(crate) struct Subscription {
-    pub(crate) token: Token,
-    pub(crate) full: Box<str>,
-    pub(crate) filter: Box<str>,
-    pub(crate) group: Option<GroupName>,
-    pub(crate) options: SubOptions,
-}
-
-pub(crate) fn subscribe(clients: &mut Clients, services: &mut Port, slot: Slot, subscription: Subscription) {
+pub(crate) fn subscribe(
+    clients: &mut Clients,
+    services: &mut Port,
+    slot: Slot,
+    token: Token,
+    full: Box<str>,
+    options: SubOptions,
+) {
     let conn = clients.conns.get(slot).expect("a connection outlasts its effects");
     if conn.session.is_persistent() {
-        let req = services.expect(Awaited::InboxSubscribe(slot, subscription.token));
-        let wants_retained = conn.session.wants_retained(subscription.token);
-        let (filter, options) = (subscription.full, subscription.options);
-        services.ask_inbox(clients, slot, req, |owner| InboxRequest::Subscribe {
-            owner,
-            filter,
-            options,
-            wants_retained,
-        });
-        return;
+        let req = services.expect(Awaited::InboxSubscribe(slot, token));
+        let wants_retained = conn.session.wants_retained(token);
+        let request = |owner| InboxRequest::Subscribe { owner, filter: full, options, wants_retained };
+        return services.ask_inbox(clients, slot, req, request);
     }
     let tenant = conn.session.tenant();
-    let Subscription { token, filter, group, options, .. } = subscription;
-    let existing = match &group {
-        None => clients.fanout().find(tenant, &filter),
-        Some(group) => clients.fanout().find_member(slot, &filter, group),
-    };
+    let (filter, group) = split_filter(&full);
     let subscriber = Subscriber::new(slot, options, conn.session.publisher_key());
-    let place = match existing {
+    let place = match clients.fanout().find(tenant, slot, filter, group.as_ref()) {
         Some(place) => {
             clients.change_fanout(slot, |fanout, conns| {
                 if !fanout.replace(conns, place, slot, options) {
@@ -55,7 +43,7 @@ pub(crate) fn subscribe(clients: &mut Clients, services: &mut Port, slot: Slot, 
             });
             place
         }
-        None => subscribe_first(clients, services, tenant, &filter, group, subscriber),
+        None => subscribe_first(clients, services, tenant, filter, group, subscriber),
     };
     count_subscriptions(clients);
     match clients.route_mut(place).expect("the entry has a subscriber") {
@@ -131,26 +119,15 @@ pub(crate) fn handle_route_added(
     }
 }
 
-pub(crate) fn unsubscribe(
-    clients: &mut Clients,
-    services: &mut Port,
-    slot: Slot,
-    token: Token,
-    full: &str,
-    filter: &str,
-    group: Option<&GroupName>,
-) {
+pub(crate) fn unsubscribe(clients: &mut Clients, services: &mut Port, slot: Slot, token: Token, full: &str) {
     let conn = clients.conns.get(slot).expect("a connection outlasts its effects");
     if conn.session.is_persistent() {
         let req = services.expect(Awaited::InboxUnsubscribe(slot, token));
         services.ask_inbox(clients, slot, req, |owner| InboxRequest::Unsubscribe { owner, filter: full.into() });
         return;
     }
-    let place = match group {
-        None => clients.fanout().find(conn.session.tenant(), filter),
-        Some(group) => clients.fanout().find_member(slot, filter, group),
-    };
-    if let Some(place) = place {
+    let (filter, group) = split_filter(full);
+    if let Some(place) = clients.fanout().find(conn.session.tenant(), slot, filter, group.as_ref()) {
         let left = clients.change_fanout(slot, |fanout, conns| fanout.unsubscribe(conns, place, slot));
         end_entry(clients, services, place, left);
     }
@@ -220,20 +197,4 @@ fn leave_listed(clients: &mut Clients, services: &mut Port, slot: Slot, at: usiz
     let Some((place, _)) = listed(clients, slot, at) else { return };
     let left = clients.change_fanout(slot, |fanout, conns| fanout.remove(conns, slot, at));
     end_entry(clients, services, place, left);
-}
-
-pub(crate) fn handle_unsubscribed(clients: &mut Clients, services: &mut Port, req: ReqId) {
-    let Some(Awaited::InboxUnsubscribe(slot, token)) = services.requests.remove(&req) else { return };
-    clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
-}
-
-pub(crate) fn handle_subscribed(
-    clients: &mut Clients,
-    services: &mut Port,
-    req: ReqId,
-    result: Result<Subscribed, PortError>,
-) {
-    let Some(Awaited::InboxSubscribe(slot, token)) = services.requests.remove(&req) else { return };
-    let result = result.map(|answer| answer.cut);
-    clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, result, out));
 }

@@ -14,7 +14,7 @@ use bifro_core::time::{Calendar, Instant};
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::sender;
-use bifro_mqtt::session::{Closed, Token};
+use bifro_mqtt::session::{Closed, Token, split_filter};
 use bifro_mqtt::topic::{WorkerFilter, filter_covers};
 use hashbrown::HashSet;
 use std::fmt::{Display, Write};
@@ -110,21 +110,14 @@ impl Workers {
     }
 
     /// A session subscribes. Returns false if the filter names a queue, and is refused.
-    pub(crate) fn admit(
-        &mut self,
-        clients: &mut Clients,
-        slot: Slot,
-        token: Token,
-        filter: &str,
-        qos: QoS,
-        is_shared: bool,
-    ) -> bool {
+    pub(crate) fn admit(&mut self, clients: &mut Clients, slot: Slot, token: Token, full: &str, qos: QoS) -> bool {
+        let (filter, group) = split_filter(full);
         let Some(worker) = WorkerFilter::parse(filter) else { return true };
         let is_refused = clients.with_session(slot, |session, cx, out| {
             if session.is_connected() {
                 self.review(slot);
             }
-            let objection = self.objection(cx.tenant, worker, qos, is_shared);
+            let objection = self.objection(cx.tenant, worker, qos, group.is_some());
             objection.is_some_and(|detail| session.refuse_filter(cx, token, detail, out))
         });
         is_refused != Some(true)
@@ -179,28 +172,17 @@ impl Workers {
             self.message_of(services.calendar(), &entry, *delivery)
         };
         let messages = Vec::from_iter(jobs.iter().map(message_of));
-        let is_delivered = self.deliver_jobs(clients, conn, &queue, first, &messages);
-        if !is_delivered {
+        clients.work += messages.len();
+        let is_delivered = clients.with_session(conn, |session, cx, out| {
+            let objection = |worker: WorkerFilter<'_>, qos| self.objection(cx.tenant, worker, qos, false);
+            session.deliver_work(cx, &queue, &objection, first, &messages, out)
+        });
+        // The connection may no longer work for the queue.
+        if is_delivered != Some(true) {
             // Otherwise the jobs would come back at once.
             self.set_offers(clients, services, conn);
             self.finish_jobs(clients.now, services, conn, (first.0..).map(InboxSeq).take(jobs.len()), Fate::Returned);
         }
-    }
-
-    /// Returns false if the connection no longer works for the queue.
-    fn deliver_jobs(
-        &self,
-        clients: &mut Clients,
-        slot: Slot,
-        queue: &str,
-        first: InboxSeq,
-        messages: &[Arc<Message>],
-    ) -> bool {
-        clients.work += messages.len();
-        clients.with_session(slot, |session, cx, out| {
-            let objection = |worker: WorkerFilter<'_>, qos| self.objection(cx.tenant, worker, qos, false);
-            session.deliver_work(cx, queue, &objection, first, messages, out)
-        }) == Some(true)
     }
 
     /// The deliveries with these tickets have ended.
@@ -236,6 +218,5 @@ impl Workers {
 pub(crate) fn dismiss(clients: &mut Clients, slot: Slot) {
     let detail = "the worker has not acknowledged its jobs within the queue's ack_timeout_s: \
                       if it is only slow, lower jobs_per_worker";
-    let event = Event::of(EventKind::ByServer, None, detail);
-    clients.with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
+    clients.put_out(slot, Reason::QUOTA_EXCEEDED, Event::of(EventKind::ByServer, None, detail));
 }

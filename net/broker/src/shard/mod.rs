@@ -23,7 +23,7 @@ use bifro_transport::mesh::{Inlet, MeshEnd};
 use bifro_transport::ring::{ACCEPTS_MANY, Event as RingEvent, Ring};
 use bifro_transport::stage::proxy::ProxyError;
 use futures_lite::future::BoxedLocal;
-use opening::{Gate, Opening};
+use opening::Gate;
 use shares::{BULK_WORK, Shares};
 use std::collections::VecDeque;
 use std::io;
@@ -110,7 +110,9 @@ pub struct Shard {
     accept_retries: Vec<(Instant, u16)>,
     /// Listeners that wait for the recovery.
     listeners: Vec<(u16, OwnedFd)>,
-    opening: Opening,
+    /// `None` once this shard has passed it.
+    gate: Option<Arc<Gate>>,
+    is_recovered: bool,
 }
 
 /// The outcome of a turn.
@@ -157,7 +159,8 @@ impl Shard {
             overflow_bytes: 0,
             accept_retries: Vec::new(),
             listeners: parts.listeners,
-            opening: Opening::new(parts.gate),
+            gate: Some(parts.gate),
+            is_recovered: false,
         })
     }
 
@@ -413,11 +416,8 @@ impl Shard {
             Err((why, setting)) => {
                 self.broker.metrics().connections_refused.add(1);
                 let event = Event::of(EventKind::ConnectionRefused, None, why).because_of(setting);
-                self.broker.hub.clients.report(event.by(Unauthenticated {
-                    peer,
-                    listener,
-                    ..Unauthenticated::default()
-                }));
+                let client = Unauthenticated { peer, listener, ..Unauthenticated::default() };
+                self.broker.hub.clients.report(&event.by(client));
             }
             Ok(permit) => {
                 let slot = self.ring.add(fd);
@@ -446,18 +446,21 @@ impl Shard {
     fn wait_to_accept(&mut self, listener: u16, why: String) {
         let detail = why + ": clients wait. Raise the limit (systemd LimitNOFILE, Docker --ulimit nofile, ulimit -n)";
         let event = Event::of(EventKind::ListenerPaused, None, detail);
-        self.broker.hub.clients.report(event.by(Unauthenticated { listener, ..Unauthenticated::default() }));
+        self.broker.hub.clients.report(&event.by(Unauthenticated { listener, ..Unauthenticated::default() }));
         self.accept_retries.push((self.broker.now() + ACCEPT_BACK_OFF, listener));
     }
 
     /// Starts listening once every shard has recovered its stored state. Until then clients wait in the listeners'
     /// backlogs, and publishes that became due at startup are held back.
     fn open_when_recovered(&mut self) {
-        if self.opening.is_open() {
-            return;
+        let Some(gate) = &self.gate else { return };
+        if !self.is_recovered && self.broker.services().is_recovered() {
+            gate.note_recovered();
+            self.is_recovered = true;
         }
-        self.opening.advance(&mut self.broker);
-        if self.opening.is_open() {
+        if self.is_recovered && gate.is_open() {
+            self.gate = None;
+            self.broker.publish_early();
             for (listener, fd) in self.listeners.drain(..) {
                 self.ring.listen(fd, listener);
             }
@@ -488,7 +491,7 @@ impl Shard {
             let accept = self.accept_retries.iter().map(|&(at, _)| at).min();
             let next = earlier(self.broker.next_deadline(), accept);
             let next = earlier(next, self.uplinks.as_ref().and_then(Uplinks::next_timeout));
-            let most = if self.opening.is_open() { HEARTBEAT } else { RECOVERY_POLL };
+            let most = if self.gate.is_none() { HEARTBEAT } else { RECOVERY_POLL };
             let delay = next.map_or(most, |at| at.since(self.broker.now()).min(most));
             self.broker.metrics().parks.add(1);
             self.pauses.sleep_until(self.broker.now() + delay);

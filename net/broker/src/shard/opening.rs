@@ -1,7 +1,5 @@
 //! When a shard that starts accepts clients: after all shards have recovered.
 
-use crate::broker::Broker;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// What the shards of a node wait for before they accept clients.
@@ -26,40 +24,13 @@ impl Gate {
     pub fn admit_clients(&self) {
         self.recovering.fetch_sub(1, Ordering::Release);
     }
-}
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    Recovering,
-    Recovered,
-    Open,
-}
-
-/// One shard's way through the [`Gate`].
-#[derive(Debug)]
-pub(crate) struct Opening {
-    gate: Arc<Gate>,
-    stage: Stage,
-}
-
-impl Opening {
-    pub(crate) const fn new(gate: Arc<Gate>) -> Self {
-        Self { gate, stage: Stage::Recovering }
+    /// A shard has recovered. Each shard calls it once.
+    pub(super) fn note_recovered(&self) {
+        self.recovering.fetch_sub(1, Ordering::Release);
     }
 
-    pub(crate) fn is_open(&self) -> bool {
-        self.stage == Stage::Open
-    }
-
-    /// Goes on as far as possible.
-    pub(crate) fn advance(&mut self, broker: &mut Broker) {
-        if self.stage == Stage::Recovering && broker.services().is_recovered() {
-            self.gate.recovering.fetch_sub(1, Ordering::Release);
-            self.stage = Stage::Recovered;
-        }
-        if self.stage == Stage::Recovered && self.gate.recovering.load(Ordering::Acquire) == 0 {
-            broker.publish_early();
-            self.stage = Stage::Open;
-        }
+    pub(super) fn is_open(&self) -> bool {
+        self.recovering.load(Ordering::Acquire) == 0
     }
 }

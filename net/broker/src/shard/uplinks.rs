@@ -14,7 +14,7 @@ use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::REDIAL_MAX;
 use bifro_transport::links::{Hello, Lane, LinkEvent, LinkId, LinkVersion, Links, Transport};
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use litemap::LiteMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -218,7 +218,9 @@ impl<T: Transport> Uplinks<T> {
                 };
                 run.advance(taken);
                 if !run.is_empty() {
-                    self.put_back(link, lane, run);
+                    // The rest waits for the next turn.
+                    self.arrived_bytes += run.len();
+                    self.arrived.push_front(LinkEvent::Messages { link, lane, run });
                 }
             }
             LinkEvent::Down { link, reason, was_up } => {
@@ -264,12 +266,6 @@ impl<T: Transport> Uplinks<T> {
         } else {
             self.close_link(link, "the process at this address is not the expected node", broker);
         }
-    }
-
-    /// Leaves the rest of a batch for the next turn.
-    fn put_back(&mut self, link: LinkId, lane: Lane, run: Bytes) {
-        self.arrived_bytes += run.len();
-        self.arrived.push_front(LinkEvent::Messages { link, lane, run });
     }
 
     /// Opens a path. If it has another link, that is closed first.

@@ -1,7 +1,7 @@
 //! Fan-out: every copy is the PUBLISH that the plain encoder would write.
 
 use super::*;
-use crate::codec::{Fanout, FanoutScratch, PublishSpec};
+use crate::codec::{Fanout, PublishSpec};
 use crate::packet::Publish;
 use crate::property::{PropertyId, PropertyWriter};
 use crate::wire::{SHARED_PAYLOAD_BYTES_MIN, Wire};
@@ -189,14 +189,15 @@ fn large_payloads_are_shared_and_owned_once() {
 
 #[test]
 fn a_lent_scratch_forgets_the_message_before() {
-    let mut scratch = FanoutScratch::default();
+    let mut scratch = Vec::new();
     for payload in [&b"first"[..], b"second and longer", b"3"] {
-        let mut fanout = Fanout::with_scratch(view(&[], payload), None, NOW, &mut scratch);
+        let mut fanout = Fanout::with_scratch(view(&[], payload), None, NOW, scratch);
         for _ in 0..3 {
             let mut wire = Wire::default();
             assert!(fanout.append(&PLAIN, &mut wire));
             assert_eq!(publish_of(&sent(&wire), Version::V311).payload, payload);
         }
+        scratch = fanout.into_scratch();
     }
 }
 

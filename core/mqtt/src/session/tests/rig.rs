@@ -7,7 +7,7 @@ use crate::packet::{
 };
 use crate::property::{Properties, PropertyWriter};
 use crate::reason::Reason;
-use crate::session::{Cx, Delivered, Delivery, Effect, Origin, Outbox, Session, Tally, Token};
+use crate::session::{Cx, Delivered, Delivery, Effect, Origin, Outbox, Session, Tally, Token, split_filter};
 use crate::wire::Wire;
 use bifro_core::blob::{Blob, BlobId};
 use bifro_core::client::{ClientInfo, Transport, Version};
@@ -424,7 +424,7 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
         Effect::Event(_) | Effect::Connected => return None,
         Effect::WantsSys => "wants $SYS".to_owned(),
         Effect::Authenticate(request) => format!("authenticate {}", request.client_id),
-        Effect::Identify(identity) => format!("identify {}/{}", identity.client.tenant, identity.client.client_id),
+        Effect::Identify(client) => format!("identify {}/{}", client.tenant, client.client_id),
         Effect::Register => "register".to_owned(),
         Effect::Attach(terms) => format!("attach clean={}", terms.clean_start),
         Effect::Hold { seq, packet_id } => format!("hold {} id={packet_id}", seq.0),
@@ -433,7 +433,8 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
             format!("reattach {:?} next={}", seqs.iter().map(|seq| seq.0).collect::<Vec<_>>(), next.0)
         }
         Effect::Discard => "discard".to_owned(),
-        Effect::Subscribe { token, full, filter, group, options, replaces } => {
+        Effect::Subscribe { token, full, options, replaces } => {
+            let (filter, group) = split_filter(full);
             let group = group.as_ref().map_or(String::new(), |g| format!(" group={} ordered={}", g.name, g.ordered));
             let flags = [
                 (options.no_local, " no_local"),
@@ -443,10 +444,10 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
             ];
             let flags: String = flags.iter().filter(|(on, _)| *on).map(|(_, name)| *name).collect();
             let id = options.subscription_id.map_or(String::new(), |id| format!(" id={id}"));
-            let of = if full == filter { String::new() } else { format!(" of {full}") };
+            let of = if **full == *filter { String::new() } else { format!(" of {full}") };
             format!("subscribe [{}] {filter}{of} q{}{group}{flags}{id}", token.0, options.qos as u8)
         }
-        Effect::Unsubscribe { token, full, .. } => format!("unsubscribe [{}] {full}", token.0),
+        Effect::Unsubscribe { token, full } => format!("unsubscribe [{}] {full}", token.0),
         Effect::FindRetained { token, filter, rest: None } => format!("find retained [{}] {filter}", token.0),
         Effect::FindRetained { token, filter, rest: Some(rest) } => {
             format!("find retained [{}] {filter} from {}", token.0, rest.topic)
