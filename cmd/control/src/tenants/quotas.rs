@@ -119,8 +119,9 @@ async fn report(quotas: Arc<Quotas>) {
         let (began, coordinator) = (Instant::now(), quotas.peers.members().0.swap_remove(0));
         quotas.local.registry.set_nodes(count_nodes(&quotas.peers));
         let (tenants, now) = (quotas.local.registry.divided(), quotas.local.clock.now());
-        let has_news = lock(&quotas.claimant).has_news(coordinator.nonce, &tenants, now);
+        // A debt counts as demand. The claimant then takes it, so that the next client who must wait wakes this task.
         let overdrawn = quotas.local.registry.overdrawn(now);
+        let has_news = lock(&quotas.claimant).has_news(coordinator.nonce, &tenants, now);
         if !overdrawn.is_empty() {
             // A silent node must not delay the next request to the others.
             let quotas = quotas.clone();
