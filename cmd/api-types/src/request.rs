@@ -11,9 +11,6 @@ const LIMIT_DEFAULT: usize = 100;
 /// Items on a page at most.
 pub const LIMIT_MAX: usize = 1_000;
 
-/// How serde begins to report a missing field.
-const MISSING: &str = "missing field `";
-
 /// A request as HTTP carries it.
 #[derive(Debug, Default)]
 pub struct Encoded {
@@ -141,24 +138,30 @@ fn read_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
     serde_urlencoded::from_str(query).map_err(|error| malformed_query(query, &error, error_of))
 }
 
-/// Parameters are read one by one. So the first that has the same error by itself is at fault, unless one is missing.
-/// A reader that tracks the path would be compiled again for each type of query.
+/// Parameters are read one by one. So the first that has the same error by itself is at fault. A reader that tracks
+/// the path would be compiled again for each type of query.
 fn malformed_query(query: &str, error: &QueryError, error_of: fn(&str) -> Option<QueryError>) -> Problem {
     let detail = error.to_string();
-    let is_at_fault = |pair: &&str| !detail.starts_with(MISSING) && error_of(pair).as_ref() == Some(error);
+    if named_field(&detail).is_some() {
+        return malformed(".", &detail);
+    }
+    let is_at_fault = |pair: &&str| error_of(pair).as_ref() == Some(error);
     let pair = query.split('&').find(is_at_fault).and_then(|pair| form_urlencoded::parse(pair.as_bytes()).next());
     malformed(pair.as_ref().map_or(".", |(name, _)| name), &detail)
 }
 
+/// The field that is missing or repeated. For these errors, serde's path ends at the enclosing object.
+fn named_field(detail: &str) -> Option<&str> {
+    ["missing field `", "duplicate field `"].iter().find_map(|start| detail.strip_prefix(start)?.split('`').next())
+}
+
 /// The path of the whole request is a dot.
 fn malformed(path: &str, detail: &str) -> Problem {
-    // For these, serde's path ends at the enclosing object.
-    let named = [MISSING, "duplicate field `"].iter().find_map(|start| detail.strip_prefix(start)?.split('`').next());
     // The value may be a password.
     let is_secret = path.contains("password") || path.starts_with("users");
     let expected = detail.rfind(", expected ").filter(|_| is_secret).map(|at| &detail[at + ", ".len()..]);
     let problem = Problem::malformed(expected.unwrap_or(detail));
-    match (path, named) {
+    match (path, named_field(detail)) {
         (".", None) => problem,
         (".", Some(field)) => problem.at(field),
         (path, Some(field)) => problem.at(field).within(path),
