@@ -9,8 +9,9 @@
 //!                         │  └───────────────► ended ◄───────────────────┘
 //!                         └─ attach again: a new epoch, the old owner is fenced off
 //! ```
-//! `table` attaches and resumes sessions, and `insert` stores messages. `session` and `queue` hold the state of one
-//! session, and `accounts` writes its records.
+//! `will` holds a new connection back until the last one's will is published. Then `table` attaches or resumes the
+//! session. `insert` stores messages. `session` and `queue` hold the state of one session, and `accounts` writes its
+//! records.
 //!
 //! Invariants:
 //! - A session has at most one owner. Every attach takes a new epoch; a request with an older one changes nothing.

@@ -1,4 +1,4 @@
-//! Resumes a session that has open QoS 2 exchanges.
+//! On the leader of its range, resumes a session that has open QoS 2 exchanges.
 //!
 //! The previous owner may have disconnected before all ranges deleted the origins of its publishes. A new publish with
 //! the same packet identifier would then look like a duplicate. So the attach waits until every range has deleted them.

@@ -2,6 +2,9 @@
 //!
 //! This file has the turn, the timers and the messages between shards. [`ports`] has the driver's requests,
 //! [`cluster`] the events from other nodes, and [`admin`] the operator's commands.
+//!
+//! [`RangeServices::end_turn`] hands the changes of the ranges to the host. It and [`RangeServices::poll`] release the
+//! answers whose changes are durable.
 
 mod admin;
 mod blobs;

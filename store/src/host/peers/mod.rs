@@ -1,5 +1,6 @@
 //! What a shard sends to the replicas on other nodes. [`Outbox`] collects Raft's messages into frames. The other parts
-//! handle catching up, snapshots and removal.
+//! handle catching up, snapshots and removal. The host sends nothing itself: `leaderships` in bifro-services carries
+//! the frames to the other node's host.
 //!
 //! ```text
 //!  leader:  Offers ── chunks of a snapshot ─┬─► CatchUps ─► Outbox ─► frames ─►  follower:  Installs, or Raft
