@@ -309,7 +309,9 @@ impl KvSpace {
             }
             Ok(pages) => Outcome::Scanned { request, page: scans::join(self.layers(), pages, &read.0) },
             Err(error) => {
-                self.metrics.kv_corruptions.add(matches!(error, KvError::Corrupt { .. }).into());
+                if matches!(error, KvError::Corrupt { .. }) {
+                    self.metrics.kv_corruptions.add(1);
+                }
                 Outcome::Failed { request: Some(request), error }
             }
         }

@@ -225,7 +225,10 @@ impl Template {
         match &self.0[..] {
             [Piece::Placeholder(only)] => only.value(record),
             [Piece::Text(only)] => Ok(Value::Text(only.into())),
-            _ => Ok(Value::Text(self.join(record, |_, value, out| value.as_text().map(|it| out.push_str(it)))?.into())),
+            _ => {
+                let text = self.join(record, |_, value, out| value.as_text().map(|text| out.push_str(text)))?;
+                Ok(Value::Text(text.into()))
+            }
         }
     }
 

@@ -22,7 +22,8 @@ pub struct TopicLimits {
 }
 
 impl TopicLimits {
-    /// What the protocol and the matchers can take. No tenant has higher limits.
+    /// What the protocol and the matchers can take. No tenant has higher limits. Check a stored topic against these,
+    /// because its tenant's limits may have been higher when it was first used.
     pub const HARD: Self = Self {
         bytes_max: TOPIC_BYTES_HARD_MAX,
         levels_max: TOPIC_LEVELS_HARD_MAX,

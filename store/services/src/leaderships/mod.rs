@@ -347,15 +347,8 @@ impl Leaderships {
         announcement: Announcement,
     ) {
         match announcement {
-            Announcement::Leads { range, term } => {
-                let leader = self.table.number(node, term);
-                self.table.replace(cx, now, inbox, range, node, Some(leader));
-            }
-            Announcement::Ends { range, term } => {
-                if self.table.term_of(range, node) == Some(term) {
-                    self.table.replace(cx, now, inbox, range, node, None);
-                }
-            }
+            Announcement::Leads { range, term } => self.table.add(cx, now, inbox, range, node, term),
+            Announcement::Ends { range, term } => self.table.remove(cx, now, inbox, range, node, term),
             Announcement::Hold { range, round } => self.hold(now, inbox, range, node, round),
             Announcement::Release { range } => self.holds.release(range, node),
         }

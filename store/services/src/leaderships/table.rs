@@ -108,10 +108,33 @@ impl LeaderTable {
         self.latest_process = nodes.others.iter().map(|node| node.idx).fold(self.latest_process, Ord::max);
     }
 
-    /// Gives an announcement its number. Pass the result to [`Self::replace`].
-    pub(super) const fn number(&mut self, node: NodeIdx, term: u64) -> Leader {
+    /// Records an announcement. It replaces an earlier one of the same node.
+    pub(super) fn add(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        range: RangeIdx,
+        node: NodeIdx,
+        term: u64,
+    ) {
         self.announcements = self.announcements.wrapping_add(1);
-        Leader { term, node, announcement: self.announcements }
+        self.replace(cx, now, inbox, range, node, Some(Leader { term, node, announcement: self.announcements }));
+    }
+
+    pub(super) fn remove(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        range: RangeIdx,
+        node: NodeIdx,
+        term: u64,
+    ) {
+        let announced = self.entries.get(range.index()).and_then(|entry| entry.announced_by(node));
+        if announced.is_some_and(|leader| leader.term == term) {
+            self.replace(cx, now, inbox, range, node, None);
+        }
     }
 
     /// Drops all announcements of a node.
@@ -122,7 +145,7 @@ impl LeaderTable {
     }
 
     /// Replaces a node's announcement for a range, and notifies the driver and the inbox service.
-    pub(super) fn replace(
+    fn replace(
         &mut self,
         cx: &mut Context,
         now: Instant,

@@ -131,8 +131,8 @@ impl Remote {
             | Self::Renew(_)
             | Self::Renewed(_)
             | Self::Notice(Notice::FansOut) => Lane::Urgent,
-            Self::RangeRequests(notes) if notes.iter().all(|(_, note)| note.is_urgent()) => Lane::Urgent,
-            Self::RangeReplies(notes) if notes.iter().all(|(_, note)| note.is_urgent()) => Lane::Urgent,
+            Self::RangeRequests(notes) if notes.iter().all(|(_, request)| request.is_urgent()) => Lane::Urgent,
+            Self::RangeReplies(notes) if notes.iter().all(|(_, reply)| reply.is_urgent()) => Lane::Urgent,
             Self::ReplicaRequest(Digests { .. } | Offer { .. } | StepSent | RetainedSynced) => Lane::Bulk,
             // A denial must not pass the pieces before it.
             Self::BlobAnswer(BlobAnswer::Piece { .. } | BlobAnswer::Absent { .. }) => Lane::Bulk,

@@ -131,8 +131,18 @@ impl Schedule {
         let empty = Self::new(index, &find_tenant(name), Clock::new(Calendar::default()));
         empty.quota.recount(Resource::TotalPersistentSessionSpaceBytes, 0, waiting.1);
         let (tenant, unread) = (name.into(), Some(if Mutation::SkipBegun.is_planted() { begun.next() } else { first }));
-        let (last_inherited, inherited) = (last, begun);
-        Ok((Self { tenant, last, last_inherited, begun, inherited, waiting, unread, is_stored: true, ..empty }, clock))
+        let schedule = Self {
+            tenant,
+            last,
+            last_inherited: last,
+            begun,
+            inherited: begun,
+            waiting,
+            unread,
+            is_stored: true,
+            ..empty
+        };
+        Ok((schedule, clock))
     }
 
     pub(super) fn key(&self, id: DelayedId) -> Key {
