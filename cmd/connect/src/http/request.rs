@@ -151,7 +151,9 @@ impl Service {
         let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
         for (name, template) in &self.headers {
             let text = template.render_encoded(record, ENCODED_IN_HEADERS)?;
-            headers.insert(name, HeaderValue::try_from(text).expect("the text was checked, and values are encoded"));
+            // A header that is made from a string must be ASCII, and the fixed text need not be.
+            let value = HeaderValue::try_from(text.into_bytes());
+            headers.insert(name, value.expect("the text was checked, and values are encoded"));
         }
         Ok(headers)
     }
