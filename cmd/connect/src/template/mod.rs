@@ -274,6 +274,8 @@ pub(crate) struct Body {
 
 impl Body {
     pub(crate) fn parse(text: &str, tenant: &str) -> Result<Self, ConfigError> {
+        // Some editors begin a file with a byte order mark. It would hide that the body is JSON.
+        let text = text.trim_start_matches('\u{feff}');
         let template = Template::parse("body", text, tenant)?;
         let outline = template.outline("null");
         let has_label = outline.split_once("] ").is_some_and(|_| !outline.trim_end().ends_with([']', '}', ',']));
@@ -366,6 +368,11 @@ mod tests {
             "who": "c\"1", "in \"": "<a\",\"x\":\"\n|{\"k\":\"v\"}>", "o": { "k": "v" }, "n": null
         });
         assert_eq!(serde_json::from_str::<serde_json::Value>(&rendered).unwrap(), expected);
+    }
+
+    #[test]
+    fn json_with_a_byte_order_mark_is_json() {
+        assert_eq!(body("\u{feff}{\"who\":${client_id}}", "t", b"").unwrap(), r#"{"who":"c\"1"}"#);
     }
 
     #[test]
