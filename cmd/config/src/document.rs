@@ -119,9 +119,15 @@ impl<'t> Document<'t> {
 
     /// Top-level keys that are none of `tables`.
     pub(super) fn unknown_tables(&self, tables: &[&str]) -> Vec<ConfigError> {
-        let names = self.tree.keys().map(|name| name.get_ref().as_ref());
-        let unknown = names.filter(|name: &&str| !tables.contains(name));
-        unknown.map(|name| self.error(name, format!("unknown table, expected one of {}", tables.join(", ")))).collect()
+        let unknown = self.tree.iter().filter(|(name, _)| !tables.contains(&name.get_ref().as_ref()));
+        let errors = unknown.map(|(name, value)| {
+            let problem = match value.get_ref() {
+                DeValue::Table(_) | DeValue::Array(_) => "unknown table, expected one of",
+                _ => "this key is in no table: write it below a line such as [node]. The tables are",
+            };
+            self.error(name.get_ref(), format!("{problem} {}", tables.join(", ")))
+        });
+        errors.collect()
     }
 
     /// Takes a key out of a top-level table. Returns whether the file has it.

@@ -211,6 +211,7 @@ fn mistakes_are_told_with_line_and_key() {
         "[nod]\ncores = 2",
         "built-in defaults:1: nod: unknown table, expected one of node, store, cluster, roles, listener, auth, acl",
     );
+    assert_refused("cores = 2", ":1: cores: this key is in no table: write it below a line such as [node]");
     assert_refused("\n[node]\ncores = \"two\"", ":3: node.cores: invalid type: string \"two\", expected u16");
     assert_refused("[node]\ncores = 70000", ":2: node.cores: 70000 is out of range: allowed is 0 to 1024");
     assert_refused("[node]\ncores = -1", "node.cores: -1 is out of range");

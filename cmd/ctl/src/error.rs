@@ -11,6 +11,7 @@ fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on that disk",
         io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => "another file is in the way",
+        io::ErrorKind::NotFound => "check the path",
         _ => "check the permissions of the file and its directory",
     }
 }
@@ -137,5 +138,16 @@ impl CtlError {
 
     pub(crate) fn output(source: io::Error) -> Self {
         if source.kind() == io::ErrorKind::BrokenPipe { Self::OutputClosed } else { Self::Output(source) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_file_is_not_blamed_on_permissions() {
+        let error = CtlError::file(Path::new("old.jsonl"), "read")(io::ErrorKind::NotFound.into());
+        assert!(error.to_string().ends_with("; check the path"), "{error}");
     }
 }

@@ -61,7 +61,7 @@ pub async fn begin_restore(queues: Arc<Queues>, who: Principal, scope: RestoreSc
 
 pub async fn restore(restorer: Arc<Restorer>, _: Principal, page: RestoredPage) -> Answer<Changed> {
     if !(FORMAT..=LATE_FORMAT).contains(&page.format) {
-        let detail = format!("this release reads formats up to {LATE_FORMAT}: restore into a newer one");
+        let detail = format!("this node reads formats up to {LATE_FORMAT}: upgrade the cluster first");
         return Err(Problem::invalid("format", detail));
     }
     pause_for_restore(&restorer.queues.store, concerned_connectors(&restorer.queues, &page.entries)).await?;
