@@ -14,7 +14,8 @@ use crate::limits::RETAINED_PINNED_BYTES_MAX;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::changes::{Changes, RecordError};
-use bifro_core::ids::TenantIdx;
+use bifro_core::client::Client;
+use bifro_core::ids::{PublisherKey, TenantIdx, keyed_hash};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::ports::RetainedMessage;
 
@@ -91,7 +92,18 @@ pub(super) const fn stand_in(view: MessageView<'_>) -> MessageView<'_> {
     MessageView { properties: &[], payload: &[], sender: &[], ..view }
 }
 
+/// Names a client in the `publisher` of a stand-in, which has no room for the client itself.
+pub(super) fn author_key(client: &Client) -> PublisherKey {
+    PublisherKey(keyed_hash(0, &[client.client_id.as_bytes(), client.user.as_bytes()]))
+}
+
 impl Metadata {
+    /// Whether this client has published the entry's `message`, which may be a stand-in.
+    pub(super) fn is_by(&self, message: &Message, client: &Client) -> bool {
+        let author = if self.place.get().is_paged_out() { message.publisher() } else { author_key(&self.publisher) };
+        author == author_key(client)
+    }
+
     pub(super) fn note_use(&self) {
         if self.place.get() == Place::Cached {
             self.place.set(Place::Used);
@@ -148,7 +160,7 @@ impl RetainTable {
         }
         let Some((message, mut entry)) = of.topics.remove_entry(&key.name) else { return true };
         self.cache.sums.remove(&message, &entry);
-        let stand_in = stand_in(message.view()).to_message();
+        let stand_in = MessageView { publisher: author_key(&entry.publisher), ..stand_in(message.view()) }.to_message();
         (entry.publisher, entry.place) = (of.nobody.clone(), Place::PagedOut.into());
         self.cache.sums.add(&stand_in, &entry);
         of.topics.add(stand_in, entry);

@@ -40,7 +40,7 @@ use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_mqtt::topic::TopicTree;
-use cache::{Cache, Place, Sums};
+use cache::{Cache, Place, Sums, author_key};
 use conversion::Conversion;
 use core::cell::Cell;
 use hashbrown::HashMap;
@@ -244,9 +244,14 @@ impl RetainTable {
     ) -> Result<(), PortError> {
         if let Some(Replica { retained, version }) = self.replica(tenant.idx, message.topic())
             && version.at > self.calendar.date(lost_at).as_micros()
-            && (&retained.publisher.client_id, &retained.publisher.user) != (&publisher.client_id, &publisher.user)
         {
-            return Err(PortError::NotOwner);
+            let is_own = match self.entry(tenant.idx, message.topic()) {
+                Some((held, entry)) => entry.is_by(held, publisher),
+                None => author_key(&retained.publisher) == author_key(publisher),
+            };
+            if !is_own {
+                return Err(PortError::NotOwner);
+            }
         }
         self.set_as_of(now, lost_at - LATE_WILL_BACKDATED_BY, tenant, publisher, message)
     }

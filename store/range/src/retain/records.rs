@@ -10,7 +10,7 @@
 //! A head is a message without properties and payload, followed by their size. A start reads no body, so its time does
 //! not depend on large payloads. Only data format 2 has heads: see [`super::conversion`].
 
-use super::cache::{Place, stand_in};
+use super::cache::{Place, author_key, stand_in};
 use super::versions::Version;
 use super::{Metadata, RetainTable, TopicChange, round_up};
 use crate::key::TenantKey;
@@ -147,7 +147,10 @@ impl RetainTable {
     /// If the bytes are not exactly one record; then nothing has changed.
     pub fn load(&mut self, record: &[u8], tenant: impl FnOnce(&str) -> Arc<TenantCtx>) -> Result<(), RecordError> {
         let Record { publisher, message, version, absent_bytes } = Record::read(record, self.calendar)?;
-        let (tenant, view) = (tenant(&publisher.tenant), message.view());
+        let (tenant, mut view) = (tenant(&publisher.tenant), message.view());
+        if absent_bytes > 0 {
+            view.publisher = author_key(&publisher);
+        }
         let retained = RetainedMessage { message: view.to_message(), publisher };
         if view.payload_bytes() == 0 && absent_bytes == 0 {
             self.add_tombstone(tenant.idx, retained, version);

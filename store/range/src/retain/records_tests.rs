@@ -234,6 +234,23 @@ fn a_payload_is_paged_out_once_a_read_would_find_it_and_comes_back_with_its_publ
     assert_eq!(driven.table.resident_bytes(), bytes + place_in_cache as u64);
 }
 
+/// The last value of a connection can be dated after the time when its node was last heard.
+#[test]
+fn a_late_will_replaces_only_the_value_of_its_own_client_wherever_that_is() {
+    let will = MessageView::new("status", b"offline", QoS::AtLeastOnce, PublisherKey(1)).to_message();
+    let stranger = named_client("t".into(), "another", "another");
+    let mut stored = Driven::new();
+    stored.table.begin_splitting(SPLIT_BYTES);
+    stored.set(2, "status", &LARGE, None);
+    let (only_head, mut paged_in, mut paged_out) = (stored.recovered(), stored.recovered(), stored);
+    paged_in.page_in("status");
+    paged_out.page_out_all(0);
+    for mut driven in [only_head, paged_in, paged_out] {
+        let mut set_will = |client| driven.table.set_late_will(at(3), at(1), &tenant(), &client, &will);
+        assert_eq!([set_will(stranger.clone()), set_will(tests::publisher())], [Err(PortError::NotOwner), Ok(())]);
+    }
+}
+
 #[test]
 fn a_payload_in_use_outlasts_newer_ones() {
     let mut driven = Driven::new();
