@@ -98,10 +98,9 @@ pub(super) fn author_key(client: &Client) -> PublisherKey {
 }
 
 impl Metadata {
-    /// Whether this client has published the entry's `message`, which may be a stand-in.
-    pub(super) fn is_by(&self, message: &Message, client: &Client) -> bool {
-        let author = if self.place.get().is_paged_out() { message.publisher() } else { author_key(&self.publisher) };
-        author == author_key(client)
+    /// The [`author_key`] of the entry's `message`, which may be a stand-in.
+    pub(super) fn author(&self, message: &Message) -> PublisherKey {
+        if self.place.get().is_paged_out() { message.publisher() } else { author_key(&self.publisher) }
     }
 
     pub(super) fn note_use(&self) {

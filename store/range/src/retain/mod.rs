@@ -242,16 +242,11 @@ impl RetainTable {
         publisher: &Client,
         message: &Arc<Message>,
     ) -> Result<(), PortError> {
-        if let Some(Replica { retained, version }) = self.replica(tenant.idx, message.topic())
+        if let Some((version, author)) = self.last_change(tenant.idx, message.topic())
             && version.at > self.calendar.date(lost_at).as_micros()
+            && author != author_key(publisher)
         {
-            let is_own = match self.entry(tenant.idx, message.topic()) {
-                Some((held, entry)) => entry.is_by(held, publisher),
-                None => author_key(&retained.publisher) == author_key(publisher),
-            };
-            if !is_own {
-                return Err(PortError::NotOwner);
-            }
+            return Err(PortError::NotOwner);
         }
         self.set_as_of(now, lost_at - LATE_WILL_BACKDATED_BY, tenant, publisher, message)
     }

@@ -8,6 +8,7 @@
 //! Two tables converge by comparing versions ([`RetainTable::walk`], [`RetainTable::is_older`]) and exchanging
 //! newer entries ([`RetainTable::replica`], [`RetainTable::merge`]). Merges may be reordered and repeated.
 
+use super::cache::author_key;
 use super::records::{self, Source};
 use super::{RetainTable, retained_bytes, round_up};
 use crate::key::{TenantKey, TenantKeyRef};
@@ -17,7 +18,7 @@ use crate::limits::{
 use crate::record::{Reader, Writer, read_client, read_view, to_local_clock, write_client, write_message};
 use alloc::vec::Vec;
 use bifro_core::changes::RecordError;
-use bifro_core::ids::{NodeId, TenantIdx};
+use bifro_core::ids::{NodeId, PublisherKey, TenantIdx};
 use bifro_core::message::MessageView;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::tenant::TenantCtx;
@@ -151,6 +152,15 @@ impl RetainTable {
         held.or_else(|| {
             let cleared = self.cleared.get(&TenantKeyRef { tenant, name: topic })?;
             Some(Replica { retained: cleared.retained.clone(), version: cleared.version })
+        })
+    }
+
+    /// The version and the [`author_key`] of a topic's message or tombstone.
+    pub(super) fn last_change(&self, tenant: TenantIdx, topic: &str) -> Option<(Version, PublisherKey)> {
+        let held = self.entry(tenant, topic).map(|(message, entry)| (entry.version, entry.author(message)));
+        held.or_else(|| {
+            let cleared = self.cleared.get(&TenantKeyRef { tenant, name: topic })?;
+            Some((cleared.version, author_key(&cleared.retained.publisher)))
         })
     }
 
