@@ -68,12 +68,13 @@ pub async fn set_tenant(store: Arc<RecordStore>, who: Principal, new: TenantChan
 
 pub async fn create_tenant(store: Arc<RecordStore>, who: Principal, new: NewTenant) -> Answer<Changed> {
     let tenant = who.tenant(Some(new.tenant))?;
-    if store.local.policies.is_deleted(&tenant) {
+    let was_deleted = store.local.policies.is_deleted(&tenant);
+    if was_deleted {
         deletion::confirm_end(&store, &tenant).await?;
     }
     // Another request may have changed the tenant meanwhile.
     let mut records = checked_records(&store, &tenant, flatten(new.settings))?;
-    if store.local.policies.is_deleted(&tenant) {
+    if was_deleted && store.local.policies.is_deleted(&tenant) {
         for key in closure_of(&tenant) {
             // The tenant may be created with `suspended`.
             if records.iter().all(|record| record.key() != key) {
