@@ -1,6 +1,6 @@
 //! Injects the faults of an episode, and heals them.
 
-use super::cluster::{Cluster, Machine};
+use super::cluster::{Cluster, Machine, Node};
 use super::invariants::{caught_up, new_owner};
 use super::{Kind, drivers};
 use bifro_core::timing::ROUTE_LEASE;
@@ -10,6 +10,7 @@ use std::time::Duration;
 const PAUSE_BETWEEN_FAULTS_MAX: Duration = Duration::from_secs(4);
 /// How long a node is down or frozen.
 const OUTAGE_MAX: Duration = Duration::from_secs(12);
+const STEPS_PER_CUT: u64 = 4;
 
 /// Runs until the episode is healed.
 pub(super) async fn inject(cluster: Rc<Cluster>) {
@@ -58,6 +59,16 @@ fn split(cluster: &Cluster) {
     let is_split = !cluster.one_in(3);
     cluster.machines().iter().for_each(|machine| machine.side.set(is_split && cluster.one_in(3)));
     cluster.report.borrow_mut().cuts += u64::from(is_split);
+}
+
+/// Sometimes cuts a node off at a step of a protocol. A cut at a random time would seldom fall between two calls.
+pub(super) fn cut_off_sometimes(node: &Node) {
+    let cluster = &node.cluster;
+    if cluster.has(Kind::Cuts) && cluster.one_in(STEPS_PER_CUT) {
+        cluster.narrate(format_args!("{} is cut off", node.process.id));
+        cluster.machines().iter().for_each(|machine| machine.side.set(machine.id == node.process.id));
+        cluster.report.borrow_mut().cuts += 1;
+    }
 }
 
 fn stop(cluster: &Cluster, machine: &Machine) {

@@ -3,6 +3,7 @@
 use super::records::{intact_table, replicate, send};
 use crate::control::calls::Answer;
 use crate::control::cluster::{Node, SHELVES};
+use crate::control::faults;
 use crate::control::invariants::erased;
 use bifro_api_types::Unanswered;
 use bifro_core::timing::api::CALL_TIMEOUT;
@@ -107,6 +108,9 @@ async fn run(node: Rc<Node>, name: String, mark: u64) {
             }),
             Step::Write(shelf, records) => {
                 erased::check(&node.cluster, &name);
+                if shelf == Shelf::Directory {
+                    faults::cut_off_sometimes(&node);
+                }
                 send(&node, shelf, records, &known[shelf as usize]).await.map(|()| {
                     node.cluster.report.borrow_mut().deletions += u64::from(shelf == Shelf::Directory);
                     deletion.handle_written()
