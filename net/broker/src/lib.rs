@@ -40,8 +40,9 @@
 //!    `cluster/receiving.rs` gives it to the router, which looks up the receivers again.
 //! 4. On the leader, `publish/storing.rs` asks the [services](bifro_services) to store it, through `hub/driver.rs`.
 //!    `broker/completions.rs` gets the answer when the message is durable.
-//! 5. `publish/pending.rs` counts the answers. The leader replies to the publisher's node, where `publish/nodes.rs`
-//!    takes the reply. After the last answer, the publisher's session writes PUBACK.
+//! 5. `publish/event.rs` passes each answer to `publish/pending.rs`, which counts them. The leader replies to the
+//!    publisher's node, where `publish/nodes.rs` takes the reply. After the last answer, the publisher's session writes
+//!    PUBACK.
 //!
 //! If the subscriber is connected, or when it returns, `session/inbox.rs` on its shard passes the message to its
 //! session. This can happen before PUBACK.

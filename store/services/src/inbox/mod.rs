@@ -6,8 +6,8 @@
 //!   └────────────┴─────────◄── InboxAnswer ─────────┘
 //! ```
 //! Without replication there is no [`InboxClient`]: a request goes straight to the range's shard. Messages are stored
-//! by [`insertion`], which never leaves the node. [`envelope`] addresses requests and answers. [`ranges`] calls the
-//! table, and carries out its effects.
+//! by [`insertion`], which never leaves the node. [`envelope`] takes a request to the leader's node, and there to the
+//! range's shard. [`ranges`] calls the table, and carries out its effects.
 //!
 //! A new operation needs a variant of [`InboxRequest`], a line in [`execution`], and a method of [`InboxTable`].
 

@@ -1,5 +1,5 @@
 //! A range on its shard: a state machine whose effects wait until its changes are durable. So nothing is confirmed that
-//! a crash could undo.
+//! a crash could undo. `router/mod.rs` releases the effects when the host has applied their changes.
 //!
 //! A QoS 1 message may go to a connected client first. If the client acknowledges it in time, it is never written.
 

@@ -1,4 +1,4 @@
-//! The way of a change to the disk.
+//! The way of a change to the disk. `Host::end_turn` in `shard/mod.rs` drives it.
 //!
 //! ```text
 //!  recorded ─► Proposals ─┬─► Raft ────┬─► Log ── durable ─► applied to the space ─► Checkpoints ─► base
