@@ -18,6 +18,9 @@ const PUT: u8 = 1;
 const PUT_FRESH: u8 = 2;
 const DELETE: u8 = 3;
 
+/// The changes of most turns fit into this, so their buffer need not grow.
+const USUAL_BYTES: usize = 512;
+
 /// The first byte of a reference's key. The key of its record follows. No machine has other keys that begin so.
 pub const REFERENCE: u8 = 0;
 
@@ -147,7 +150,7 @@ impl Changes {
     /// Makes room for about `bytes` more, so that a large record does not grow the buffer step by step.
     #[inline]
     pub fn reserve(&mut self, bytes: usize) {
-        self.bytes.reserve(bytes);
+        self.bytes.reserve(USUAL_BYTES.max(bytes));
     }
 
     /// Sets a key to what `value` appends. `fresh` claims that the key is absent.
@@ -210,6 +213,9 @@ impl Changes {
     #[inline]
     fn begin(&mut self, kind: u8, key: &[u8]) {
         let len = u16::try_from(key.len()).expect("keys are shorter than 64 KiB");
+        if self.bytes.capacity() == 0 {
+            self.bytes.reserve(USUAL_BYTES);
+        }
         self.bytes.push(kind);
         self.bytes.extend_from_slice(&len.to_le_bytes());
         self.bytes.extend_from_slice(key);

@@ -119,6 +119,7 @@ impl RangeId {
     }
 
     /// The kind and index, or `None` if the broker has no such range id.
+    #[inline]
     pub fn parts(self) -> Option<(RangeKind, RangeIdx)> {
         let kind = RangeKind::ALL.into_iter().find(|kind| *kind as u64 == self.0 >> 32)?;
         let nth = u16::try_from(self.0 & 0xffff_ffff).ok()?;
@@ -239,6 +240,7 @@ impl InboxSeq {
     /// The message's packet identifier. It is derived from the sequence number because a crash loses the in-flight
     /// state, and a QoS 2 message must be resent with the same identifier [MQTT-4.3.3-1] [MQTT-4.4.0-1]. The inbox
     /// ensures that outstanding messages have distinct identifiers.
+    #[inline]
     pub const fn packet_id(self) -> core::num::NonZeroU16 {
         let id = (self.0 % Self::PACKET_IDS as u64) as u16 + 1;
         core::num::NonZeroU16::new(id).expect("one is added")

@@ -304,6 +304,7 @@ impl Message {
     }
 
     /// The payload. Empty while its blob has no bytes.
+    #[inline]
     pub fn payload(&self) -> &[u8] {
         if let Some(blob) = self.blob() {
             return blob.bytes().map_or(&[], |bytes| bytes);

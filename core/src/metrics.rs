@@ -20,16 +20,19 @@ impl Cell {
     }
 
     /// Subtracts `n`; only the owning shard may call this.
+    #[inline]
     pub fn sub(&self, n: u64) {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_sub(n), Ordering::Relaxed);
     }
 
     /// Sets the value; only the owning shard may call this.
+    #[inline]
     pub fn set(&self, n: u64) {
         self.0.store(n, Ordering::Relaxed);
     }
 
     /// A recent value.
+    #[inline]
     pub fn read(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -157,6 +157,7 @@ impl Nodes {
     }
 
     /// The peer with this index, if it is alive.
+    #[inline]
     pub fn get(&self, idx: NodeIdx) -> Option<&Node> {
         self.others.binary_search_by_key(&idx, |node| node.idx).ok().map(|at| &self.others[at])
     }

@@ -127,6 +127,7 @@ impl Overflow {
     }
 
     /// Ends the overflow if the queue length `messages` is low enough, and then returns a log message.
+    #[inline]
     pub fn end(this: &mut Option<Box<Self>>, messages: usize) -> Option<Box<str>> {
         let overflow = this.take_if(|overflow| messages <= overflow.until)?;
         let noun = if overflow.dropped == 1 { "message was" } else { "messages were" };

@@ -34,18 +34,21 @@ impl Reading {
 
     /// The time since `earlier` that another clock has counted, and the monotonic clock has not. None if leases
     /// tolerate that much.
+    #[inline]
     pub fn hidden_since(self, earlier: Self) -> Option<Duration> {
-        let hidden = gain(earlier.wall_ahead_us, self.wall_ahead_us).max(self.suspended_since(earlier));
-        (hidden >= HIDDEN_PAUSE_MIN).then_some(hidden)
+        let hidden_us =
+            gain_us(earlier.wall_ahead_us, self.wall_ahead_us).max(gain_us(earlier.boot_ahead_us, self.boot_ahead_us));
+        (u128::from(hidden_us) >= HIDDEN_PAUSE_MIN.as_micros()).then(|| Duration::from_micros(hidden_us))
     }
 
     fn suspended_since(self, earlier: Self) -> Duration {
-        gain(earlier.boot_ahead_us, self.boot_ahead_us)
+        Duration::from_micros(gain_us(earlier.boot_ahead_us, self.boot_ahead_us))
     }
 }
 
-fn gain(before_us: i64, after_us: i64) -> Duration {
-    Duration::from_micros(after_us.saturating_sub(before_us).try_into().unwrap_or(0))
+#[inline]
+fn gain_us(before_us: i64, after_us: i64) -> u64 {
+    after_us.saturating_sub(before_us).try_into().unwrap_or(0)
 }
 
 /// A time in which a thread has not run, or may not have.
@@ -91,6 +94,7 @@ impl PauseDetector {
     }
 
     /// The thread sleeps by its own choice, and checks again at this time or earlier. A time in the past means at once.
+    #[inline]
     pub fn sleep_until(&mut self, at: Instant) {
         self.due_at = at.max(self.last.now);
     }
@@ -99,15 +103,15 @@ impl PauseDetector {
     #[inline]
     pub fn check(&mut self, reading: Reading) -> Option<Pause> {
         let Self { last, due_at } = core::mem::replace(self, Self::new(reading));
-        let (counted, hidden) = (reading.now.since(last.now), reading.hidden_since(last));
+        let (counted, hidden) = (|| reading.now.since(last.now), reading.hidden_since(last));
         if hidden.is_none() {
             self.last.boot_ahead_us = reading.boot_ahead_us.min(last.boot_ahead_us);
             self.last.wall_ahead_us = reading.wall_ahead_us.min(last.wall_ahead_us);
         }
-        (hidden.is_some() || reading.now.since(due_at) >= PAUSE_MIN).then(|| Pause {
+        (hidden.is_some() || due_at + PAUSE_MIN <= reading.now).then(|| Pause {
             ended_at: reading.now,
-            at_least: counted + hidden.map_or(Duration::ZERO, |_| reading.suspended_since(last)),
-            at_most: counted + hidden.unwrap_or_default(),
+            at_least: counted() + hidden.map_or(Duration::ZERO, |_| reading.suspended_since(last)),
+            at_most: counted() + hidden.unwrap_or_default(),
             is_hidden: hidden.is_some(),
         })
     }

@@ -153,6 +153,8 @@ pub struct RemoteSend {
     pub bytes: Vec<u8>,
     /// The lane.
     pub lane: Lane,
+    /// It may wait for [`LAZY_SEND_MAX`](crate::timing::LAZY_SEND_MAX). No later message of its lane overtakes it.
+    pub is_lazy: bool,
 }
 
 /// The effects of the services: messages to send, and completions.

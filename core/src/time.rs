@@ -37,6 +37,7 @@ impl Instant {
     }
 
     /// Time from `earlier` to `self`, zero if `earlier` is later.
+    #[inline]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.as_micros().saturating_sub(earlier.as_micros()))
     }
@@ -46,8 +47,9 @@ impl Instant {
     /// # Panics
     /// If `period` is less than a microsecond.
     #[must_use]
+    #[inline]
     pub fn next_tick(self, period: Duration) -> Self {
-        self - Duration::from_micros(self.as_micros() % period.as_micros() as u64) + period
+        Self::from_micros(self.as_micros() - self.as_micros() % micros_of(period)) + period
     }
 }
 
@@ -66,19 +68,25 @@ impl fmt::Debug for Instant {
 impl Add<Duration> for Instant {
     type Output = Self;
 
+    #[inline]
     fn add(self, rhs: Duration) -> Self {
-        let micros = u64::try_from(rhs.as_micros()).unwrap_or(u64::MAX);
-        Self(self.0.saturating_add(micros))
+        Self(self.0.saturating_add(micros_of(rhs)))
     }
 }
 
 impl Sub<Duration> for Instant {
     type Output = Self;
 
+    #[inline]
     fn sub(self, rhs: Duration) -> Self {
-        let micros = u64::try_from(rhs.as_micros()).unwrap_or(u64::MAX);
-        Self::from_micros(self.as_micros().saturating_sub(micros))
+        Self::from_micros(self.as_micros().saturating_sub(micros_of(rhs)))
     }
+}
+
+/// Saturates. It avoids the 128 bits of [`Duration::as_micros`].
+#[inline]
+const fn micros_of(time: Duration) -> u64 {
+    time.as_secs().saturating_mul(1_000_000).saturating_add(time.subsec_micros() as u64)
 }
 
 /// The offset between the wall clock and this process's [`Instant`]s. The driver polls the wall clock, and notifies the

@@ -148,6 +148,13 @@ pub const ACK_WAIT: Duration = Duration::from_millis(2);
 /// How long new entries wait at most for the earlier ones of their shard to be replicated.
 pub const GATHERED_MAX: Duration = Duration::from_millis(2);
 
+/// A follower that the majority does not need gets new entries after this time at the latest.
+pub const SPARED_FOR: Duration = Duration::from_millis(250);
+
+/// A message to another node that nobody waits for, such as the late acknowledgement of a device, waits this long at
+/// most for a datagram that leaves anyway.
+pub const LAZY_SEND_MAX: Duration = Duration::from_millis(50);
+
 /// A change of a session that nobody waits for, such as the deletion of a consumed message, waits this long at most for
 /// another write of its range.
 pub const CHANGES_POSTPONED_MAX: Duration = Duration::from_millis(100);
@@ -268,6 +275,7 @@ const _: () = {
     );
     assert!(TAKEN_OVER_WAIT_MAX.as_millis() < TAKEOVER_DEADLINE.as_millis(), "the old connection ends first");
     assert!(SEED_CALL_INTERVAL.as_millis() + 1_200 < SEED_LISTENS_FOR.as_millis(), "QUIC may pause a call for 1.2 s");
+    assert!(2 * SPARED_FOR.as_millis() <= ELECTION_TIMEOUT.as_millis(), "a spared follower is never taken for slow");
     assert!(FAILOVER.as_millis() < PRESENCE_WAIT_MAX.as_millis(), "a presence event outlasts a failover");
     assert!(FAILOVER.as_millis() < WILL_AWAITED_MAX.as_millis(), "a will outlasts a failover");
     assert!(FAILOVER.as_millis() < OUTAGE_AFTER.as_millis(), "a failover is not an outage");

@@ -4,7 +4,6 @@ use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use bifro_raft::{Config, Effect, Group, HardState, Identity, LogId, Membership, Multi, Restored, Role, SnapshotMeta};
-use bytes::Bytes;
 use criterion::{Criterion, Throughput};
 use std::hint::black_box;
 use std::time::Duration;
@@ -91,7 +90,7 @@ impl Cluster {
 }
 
 fn commit(criterion: &mut Criterion) {
-    let data = Bytes::from_static(&[b'x'; 256]);
+    let data = [b'x'; 256];
     for voters in [1, 3] {
         let mut cluster = Cluster::new(voters);
         let leader = cluster.leader().expect("elected");
@@ -103,7 +102,7 @@ fn commit(criterion: &mut Criterion) {
                     let now = cluster.now;
                     for _ in 0..batch {
                         let group = cluster.nodes[leader].input(RANGE).expect("it is there");
-                        group.propose(now, data.clone()).expect("it leads");
+                        group.propose(now, &data).expect("it leads");
                     }
                     cluster.run_until_idle();
                     black_box(cluster.applied)

@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::message::Message;
+use core::mem::ManuallyDrop;
 use core::ops::Range;
 
 /// Payloads from this size on are sent by reference instead of copied, in bytes: below it a copy costs less than one
@@ -24,9 +25,17 @@ pub struct Wire {
 /// The shared payloads of a wire.
 #[derive(Debug, Default)]
 struct Shared {
-    cuts: Vec<Cut>,
+    cuts: ManuallyDrop<Vec<Cut>>,
     /// Total size of the payloads.
     bytes: usize,
+}
+
+/// Out of line, so that dropping a wire without shared payloads is one comparison.
+impl Drop for Shared {
+    #[inline(never)]
+    fn drop(&mut self) {
+        *self.cuts = Vec::new();
+    }
 }
 
 /// Shared bytes, and the offset into [`Wire::bytes`] before which they go.
@@ -86,11 +95,13 @@ impl Wire {
     }
 
     /// Whether the first packet acknowledges a publish. The wire must begin with a whole packet.
+    #[inline]
     pub fn begins_with_ack(&self) -> bool {
         self.begins_with(PacketType::PubAck) || self.begins_with(PacketType::PubRec)
     }
 
     /// Whether the first packet is a PUBLISH. The wire must begin with a whole packet.
+    #[inline]
     pub fn begins_with_publish(&self) -> bool {
         self.begins_with(PacketType::Publish)
     }
@@ -118,6 +129,7 @@ impl Wire {
     }
 
     /// The shared payloads, in order.
+    #[inline]
     pub fn cuts(&self) -> &[Cut] {
         self.shared.as_ref().map_or(&[], |shared| &shared.cuts)
     }
@@ -130,6 +142,7 @@ impl Wire {
     }
 
     /// Empties the wire, but keeps the allocation of `bytes`.
+    #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.shared = None;
@@ -186,7 +199,7 @@ impl Wire {
     pub fn take_answers(&mut self, start: usize, out: &mut Vec<u8>) {
         let stays = [PacketType::Publish as u8, PacketType::Disconnect as u8];
         let answers = Vec::from_iter(self.packets(start).filter(|(kind, _)| !stays.contains(kind)));
-        let mut cuts = self.shared.iter_mut().flat_map(|shared| &mut shared.cuts).peekable();
+        let mut cuts = self.shared.iter_mut().flat_map(|shared| &mut *shared.cuts).peekable();
         // The bytes that were taken leave a gap, which moves towards the end.
         let (mut shared_bytes, mut gap) = (0, 0..0);
         for (_, place) in answers {

@@ -3,7 +3,7 @@
 
 use bifro_core::pause::Reading;
 use bifro_core::time::{Calendar, Instant};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// Clocks that are read within this time count as read at one moment.
 const READING_US_MAX: u64 = 5_000;
@@ -13,12 +13,16 @@ const READING_US_MAX: u64 = 5_000;
 pub struct Clock {
     started_micros: u64,
     started: std::time::Instant,
+    /// What makes a reading of the monotonic clock an [`Instant`]. A shard reads it in each turn, and the arithmetic of
+    /// the standard library costs more than the reading.
+    offset_micros: u64,
 }
 
 impl Clock {
     /// A clock anchored to the system's time now.
     pub fn start() -> Self {
-        Self { started_micros: wall_micros(), started: std::time::Instant::now() }
+        let (started_micros, started) = (micros(libc::CLOCK_REALTIME), std::time::Instant::now());
+        Self { started_micros, started, offset_micros: started_micros.wrapping_sub(micros(libc::CLOCK_MONOTONIC)) }
     }
 
     /// The offset of the wall clock from this clock, used for dates. It changes whenever the wall clock is set, for
@@ -30,7 +34,8 @@ impl Clock {
     /// Reads all clocks of the machine.
     pub fn read(&self) -> Reading {
         loop {
-            let (began, boot, wall, now) = (self.now(), boot_micros(), wall_micros(), self.now());
+            let (began, boot, wall, now) =
+                (self.now(), micros(libc::CLOCK_BOOTTIME), micros(libc::CLOCK_REALTIME), self.now());
             // An interruption between two clocks would look like a step of one.
             if now.as_micros() - began.as_micros() <= READING_US_MAX {
                 let ahead = |micros: u64| micros.wrapping_sub(now.as_micros()).cast_signed();
@@ -42,8 +47,7 @@ impl Clock {
     /// The current time.
     #[inline]
     pub fn now(&self) -> Instant {
-        let elapsed = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        Instant::from_micros(self.started_micros.saturating_add(elapsed))
+        Instant::from_micros(micros(libc::CLOCK_MONOTONIC).wrapping_add(self.offset_micros))
     }
 
     /// Converts to the standard library's monotonic clock. Times before the start map to the start.
@@ -53,39 +57,32 @@ impl Clock {
 
     /// The inverse of [`Self::monotonic`], rounded up to the microsecond so that timers never fire early.
     pub fn moment(&self, at: std::time::Instant) -> Instant {
-        let micros = at.saturating_duration_since(self.started).as_nanos().div_ceil(1000);
-        let micros = u64::try_from(micros).unwrap_or(u64::MAX);
-        Instant::from_micros(self.started_micros.saturating_add(micros))
+        Instant::from_micros(self.started_micros)
+            + (at.saturating_duration_since(self.started) + Duration::from_nanos(999))
     }
 }
 
-/// Microseconds since the machine has booted, including those in which it was suspended.
-fn boot_micros() -> u64 {
+/// Reads a clock of the machine. Linux lets none be negative.
+#[inline]
+fn micros(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call only writes to `time`, which outlives it.
-    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
-    (time.tv_sec * 1_000_000 + time.tv_nsec / 1_000).cast_unsigned()
-}
-
-/// Wall-clock time in microseconds since 1970.
-fn wall_micros() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)
+    unsafe { libc::clock_gettime(clock, &raw mut time) };
+    time.tv_sec.cast_unsigned() * 1_000_000 + time.tv_nsec.cast_unsigned() / 1_000
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn the_calendar_shows_the_wall_clock_whatever_that_was_at_the_start() {
         let hour = Duration::from_secs(3600);
         let clock = Clock::start();
-        let was_behind = Clock { started_micros: clock.started_micros - hour.as_micros() as u64, ..clock };
-        let was_ahead = Clock { started_micros: clock.started_micros + hour.as_micros() as u64, ..clock };
+        let was_behind = Clock { offset_micros: clock.offset_micros - hour.as_micros() as u64, ..clock };
+        let was_ahead = Clock { offset_micros: clock.offset_micros + hour.as_micros() as u64, ..clock };
         for clock in [clock, was_behind, was_ahead] {
-            let (date, wall) = (clock.calendar().date(clock.now()), Instant::from_micros(wall_micros()));
+            let (date, wall) = (clock.calendar().date(clock.now()), Instant::from_micros(micros(libc::CLOCK_REALTIME)));
             assert!(date.since(wall) + wall.since(date) < Duration::from_secs(60), "{date:?} {wall:?}");
         }
     }

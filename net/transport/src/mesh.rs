@@ -251,6 +251,11 @@ impl<M: Send> MeshEnd<M> {
         }
     }
 
+    /// Whether [`Self::drain`] may find any.
+    pub fn has_messages(&self) -> bool {
+        !self.incoming[self.shard.index()].list.is_empty()
+    }
+
     /// Messages that wait in this end for room in a queue.
     pub const fn overflow_len(&self) -> usize {
         self.overflow_len
@@ -286,7 +291,7 @@ impl<M: Send> MeshEnd<M> {
             self.peers_behind().for_each(ask_for_bell);
         }
         fence(Ordering::SeqCst);
-        let stays_awake = !self.incoming[self.shard.index()].list.is_empty()
+        let stays_awake = self.has_messages()
             || self.unflushed.iter().any(|&to| self.channel_to(to).room() > 0)
             || awaited != 0 && awaited & !self.behind() != 0;
         if stays_awake {

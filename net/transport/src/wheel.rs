@@ -111,10 +111,17 @@ impl<K: Copy> Wheel<K> {
 
     /// Appends every key that is due at `now` to `fired`, by tick; within a tick in no particular order. A `now` before
     /// the last one counts as the last one.
+    #[inline]
     pub fn advance(&mut self, now: Instant, fired: &mut Vec<K>) {
+        let micros = now.as_micros().saturating_sub(self.origin.as_micros());
+        if self.due != NIL || micros >= self.now.saturating_add(1).saturating_mul(self.tick_micros) {
+            self.advance_to(micros / self.tick_micros, fired);
+        }
+    }
+
+    fn advance_to(&mut self, target: u64, fired: &mut Vec<K>) {
         let due = std::mem::replace(&mut self.due, NIL);
         self.release_list(due, fired);
-        let target = now.as_micros().saturating_sub(self.origin.as_micros()) / self.tick_micros;
         while let Some((level, slot, tick)) = self.next_slot() {
             if tick > target {
                 break;

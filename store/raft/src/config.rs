@@ -34,6 +34,8 @@ pub struct Config {
     /// A peer that has missed more bytes of committed entries gets them at the pace of the host. Up to this size, all
     /// groups may send at the same moment.
     pub missed_bytes_max: usize,
+    /// The bytes that all groups of a shard together withhold from a node that their majorities do not need.
+    pub spared_bytes_max: usize,
     /// Bytes of entries kept in memory for slow peers, beyond those that are not durable or not applied yet. Older ones
     /// are fetched back from the log.
     pub tail_bytes_max: usize,
@@ -57,6 +59,7 @@ impl Config {
         inflight_bytes_max: 4 << 20,
         message_bytes_max: 512 << 10,
         missed_bytes_max: 2 << 10,
+        spared_bytes_max: 128 << 10,
         tail_bytes_max: 1 << 20,
         apply_bytes_max: 4 << 20,
         replayed_entries_max: 32,

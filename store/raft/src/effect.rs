@@ -1,8 +1,7 @@
 //! The actions that a group requests from its host.
 
 use crate::message::Message;
-use crate::types::{Entry, HardState, Index, LogId, SnapshotMeta, Term, WriteId};
-use alloc::vec::Vec;
+use crate::types::{Entries, HardState, Index, LogId, SnapshotMeta, Term, WriteId};
 use bifro_core::ids::NodeId;
 
 /// An action for the host. Effects must be executed in order.
@@ -31,7 +30,7 @@ pub enum Effect {
     /// Apply these committed entries, in order, and report [`crate::Group::handle_applied`]. They are durable here.
     Apply {
         /// They follow those handed out before without a gap.
-        entries: Vec<Entry>,
+        entries: Entries,
     },
     /// Read old entries back from the log and report [`crate::Group::handle_fetched`].
     Fetch {
@@ -41,7 +40,7 @@ pub enum Effect {
         first: Index,
         /// The last index to read.
         last: Index,
-        /// Stop after this many bytes ([`Entry::cost`]), but not before the first entry.
+        /// Stop after this many bytes ([`crate::Entry::cost`]), but not before the first entry.
         bytes_max: usize,
     },
     /// The replica's role, term or leader has changed.
@@ -84,13 +83,13 @@ pub enum LogWrite {
     /// Nothing.
     Nothing,
     /// Remove every entry from the first of these on, then append these. Never empty.
-    Append(Vec<Entry>),
+    Append(Entries),
     /// Remove every entry and restart the log after `start`, with `entries`, which may be empty.
     Restart {
         /// The entry that precedes the new log.
         start: LogId,
         /// The first entries of the new log.
-        entries: Vec<Entry>,
+        entries: Entries,
     },
 }
 

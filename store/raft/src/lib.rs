@@ -6,9 +6,9 @@
 //!
 //! # How a host drives a group
 //! Feed any number of inputs (`handle_*`, and the commands `propose`, `change_membership`, `transfer_leadership`,
-//! `send_piece`, `offer_snapshot`, `compact`), then end the turn with [`Group::poll_effects`] and execute the effects
+//! `send_piece`, `offer_snapshot`, `compact`), then end the turn with [`Multi::poll_effects`] and execute the effects
 //! in order. One turn makes at most one write to the log and one append per peer, so more inputs per turn give larger
-//! batches. Afterwards [`Group::next_timeout`] says when [`Group::handle_timeout`] is due; `None` means that only an
+//! batches. Afterwards [`Multi::next_timeout`] says when [`Multi::handle_timeout`] is due; `None` means that only an
 //! input can change anything.
 //!
 //! `now` must not go back between calls.
@@ -16,7 +16,7 @@
 //! # Durability is data
 //! [`Effect::Persist`] numbers each write; [`Effect::Send`] names the write that must be durable before the message may
 //! leave. The host keeps the message until then ([`HeldMessages`] does that), and reports [`Group::handle_durable`]. A
-//! leader sends its entries to its peers at once, and counts itself only when its own log is durable. Entries are
+//! leader sends its entries to a majority at once, and counts itself only when its own log is durable. Entries are
 //! handed out to be applied only when they are committed *and* durable here, so a checkpoint of the state machine never
 //! gets ahead of the log.
 //!
@@ -49,6 +49,7 @@ mod membership;
 mod message;
 mod multi;
 mod mutation;
+mod partners;
 mod types;
 
 pub use config::Config;
@@ -60,4 +61,4 @@ pub use message::{Body, Message, Round};
 pub use multi::{Batch, HeldMessages, Multi, Undelivered};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
-pub use types::{Entry, EntryKind, HardState, Index, LogId, SnapshotMeta, Term, WriteId};
+pub use types::{Entries, Entry, EntryKind, HardState, Index, LogId, SnapshotMeta, Term, WriteId};

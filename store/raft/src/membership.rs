@@ -109,6 +109,11 @@ impl Membership {
     /// times. The default value if there are no voters.
     pub fn reached_by_quorum<T: Ord + Copy + Default>(&self, reached: impl Fn(NodeId) -> T) -> T {
         let by_majority = |nodes: &[NodeId]| {
+            // The usual group needs no sorting.
+            if let &[first, second, third] = nodes {
+                let (first, second) = (reached(first), reached(second));
+                return reached(third).clamp(first.min(second), first.max(second));
+            }
             let mut values: SmallVec<T, 8> = nodes.iter().map(|&node| reached(node)).collect();
             values.sort_unstable();
             values.get((values.len().max(1) - 1) / 2).copied().unwrap_or_default()

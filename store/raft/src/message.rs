@@ -2,8 +2,7 @@
 
 use crate::error::Violation;
 use crate::limits::MESSAGE_ENTRIES_MAX;
-use crate::types::{Entry, EntryKind, Index, LogId, SnapshotMeta, Term};
-use alloc::vec::Vec;
+use crate::types::{Entries, Entry, EntryKind, Index, LogId, SnapshotMeta, Term};
 use serde::{Deserialize, Serialize};
 
 /// A message between two replicas of one group.
@@ -53,7 +52,7 @@ pub enum Body {
         /// The entry before the first of `entries`.
         prev: LogId,
         /// In order, without gaps.
-        entries: Vec<Entry>,
+        entries: Entries,
         /// The leader's commit index.
         commit: Index,
         /// The leader's current round.

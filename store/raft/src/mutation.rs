@@ -38,12 +38,16 @@ pub enum Mutation {
     ForgetTerm,
     /// A replica that has lost entries judges candidates by the entries that it still has.
     VoteAfterLoss,
+    /// The leader counts a spared follower for the entries that it withholds.
+    CountSparedPeer,
+    /// Withheld entries are never released.
+    SpareForEver,
 }
 
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::CountUnsyncedLeader,
         Self::VoteWithoutSync,
         Self::AcceptWithoutSync,
@@ -59,6 +63,8 @@ impl Mutation {
         Self::ForgetPromise,
         Self::ForgetTerm,
         Self::VoteAfterLoss,
+        Self::CountSparedPeer,
+        Self::SpareForEver,
     ];
 }
 

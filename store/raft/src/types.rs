@@ -1,10 +1,12 @@
 //! The basic types of the protocol: terms, indexes, entries and persistent state.
 
 use crate::membership::Membership;
+use alloc::boxed::Box;
+use alloc::sync::Arc;
 use bifro_core::ids::NodeId;
-use bytes::Bytes;
 use core::fmt;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 /// A period with at most one leader. Zero before the first election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -76,24 +78,23 @@ impl WriteId {
 pub enum EntryKind {
     /// A new leader's first entry. Committing it commits all earlier entries (Raft section 5.4.2).
     Noop,
-    /// Opaque data for the state machine. [`Bytes`] can be sliced, and shared with the log's thread and several peers,
-    /// without copying.
-    Data(#[serde(with = "data")] Bytes),
+    /// Opaque data for the state machine. The log in memory and the messages to all peers share it.
+    Data(#[serde(with = "data")] Arc<[u8]>),
     /// From this entry on, committed or not, the group has these members (Raft section 6).
-    Membership(Membership),
+    Membership(Box<Membership>),
 }
 
 /// Serde would otherwise handle the data of an entry byte by byte.
 mod data {
-    use bytes::Bytes;
+    use alloc::sync::Arc;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(data: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(data: &Arc<[u8]>, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(data)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        <&[u8]>::deserialize(from).map(Bytes::copy_from_slice)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<[u8]>, D::Error> {
+        <&[u8]>::deserialize(from).map(Arc::from)
     }
 }
 
@@ -105,6 +106,9 @@ pub struct Entry {
     /// The entry's content.
     pub kind: EntryKind,
 }
+
+/// Consecutive entries. Most appends and writes have one.
+pub type Entries = SmallVec<Entry, 1>;
 
 impl Entry {
     /// The size that counts against all limits: the data plus a fixed overhead.

@@ -290,6 +290,7 @@ impl OwnerTable {
     }
 
     /// When [`OwnerTable::handle_timeout`] must be called next.
+    #[inline]
     pub fn next_timeout(&self) -> Option<Instant> {
         earlier(self.deadlines.next(), self.losses.forgotten_at())
     }

@@ -92,6 +92,13 @@ impl Context {
         self.encode_and_send(Some(now), message.lane(), via, tenant, message);
     }
 
+    /// For a message that nobody waits for.
+    pub(crate) fn send_remote_lazily(&mut self, via: Via, message: &Remote) {
+        if let Some(bytes) = message.encode(self.links.version(via.node()), None) {
+            self.out.out.remote.push(RemoteSend { via, tenant: None, bytes, lane: Lane::Control, is_lazy: true });
+        }
+    }
+
     /// Drops the message if the node is too old for it.
     fn encode_and_send(
         &mut self,
@@ -102,7 +109,7 @@ impl Context {
         message: &Remote,
     ) {
         if let Some(bytes) = message.encode(self.links.version(via.node()), now) {
-            self.out.out.remote.push(RemoteSend { via, tenant, bytes, lane });
+            self.out.out.remote.push(RemoteSend { via, tenant, bytes, lane, is_lazy: false });
         }
     }
 
@@ -254,6 +261,9 @@ impl Effects {
     #[inline]
     pub(crate) fn drain(&mut self, out: &mut Out<Message>) {
         debug_assert!(self.local.is_empty(), "every call handles its local messages");
+        if out.is_empty() {
+            return std::mem::swap(out, &mut self.out);
+        }
         out.sends.append(&mut self.out.sends);
         out.remote.append(&mut self.out.remote);
         out.completions.append(&mut self.out.completions);

@@ -4,7 +4,7 @@
 use crate::wal::{Record, WalEntry};
 use bifro_core::ids::NodeId;
 use bifro_raft::{Entry, EntryKind, HardState, Index, LogId, Membership, SnapshotMeta, Term};
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 
 /// The id of the entry that precedes the log's first entry, after compaction.
 pub(super) const LOG_START: Record = Record(1);
@@ -47,8 +47,8 @@ pub(super) fn read_entry(index: u64, bytes: &[u8]) -> Option<Entry> {
     let term = reader.u64()?;
     let kind = match reader.u8()? {
         NOOP => EntryKind::Noop,
-        DATA => EntryKind::Data(Bytes::copy_from_slice(reader.rest())),
-        MEMBERSHIP => EntryKind::Membership(reader.membership()?),
+        DATA => EntryKind::Data(reader.rest().into()),
+        MEMBERSHIP => EntryKind::Membership(reader.membership()?.into()),
         _ => return None,
     };
     reader.ended().then_some(Entry { id: LogId::new(term, index), kind })
@@ -158,7 +158,7 @@ mod tests {
 
     fn entries() -> Vec<Entry> {
         let members = Membership::new([NodeId(3), NodeId(1)], [NodeId(2)]);
-        let kinds = [EntryKind::Noop, EntryKind::Data(Bytes::from_static(b"x")), EntryKind::Membership(members)];
+        let kinds = [EntryKind::Noop, EntryKind::Data(b"x"[..].into()), EntryKind::Membership(members.into())];
         (1..).zip(kinds).map(|(index, kind)| Entry { id: LogId::new(4, index), kind }).collect()
     }
 

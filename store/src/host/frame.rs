@@ -13,6 +13,8 @@ use smallvec::SmallVec;
 
 /// The size at which a frame is closed. A single part may be larger, because a message holds at least one entry.
 const FRAME_BYTES: usize = 1 << 20;
+/// A new frame has room for so many parts.
+const USUAL_PARTS: usize = 8;
 /// About the size of a part without its entries or records.
 const PART_BYTES: usize = 16;
 /// A key's length field has two bytes wherever keys are written.
@@ -141,27 +143,31 @@ impl Frame {
     }
 }
 
-/// Builds the frames for one peer.
-#[derive(Debug, Default)]
+/// Builds one frame.
+#[derive(Debug)]
 pub(super) struct FrameWriter {
-    full: Vec<Frame>,
-    open: Frame,
+    frame: Frame,
     bytes: usize,
 }
 
+impl Default for FrameWriter {
+    fn default() -> Self {
+        Self { frame: Frame(Vec::with_capacity(USUAL_PARTS)), bytes: 0 }
+    }
+}
+
 impl FrameWriter {
-    pub(super) fn push(&mut self, range: RangeId, part: Part) {
-        if self.bytes >= FRAME_BYTES {
-            self.full.push(std::mem::take(&mut self.open));
-            self.bytes = 0;
-        }
-        self.bytes += part.bytes();
-        self.open.0.push((range, part));
+    pub(super) const fn is_full(&self) -> bool {
+        self.bytes >= FRAME_BYTES
     }
 
-    /// The frames, in order.
-    pub(super) fn finish(self) -> impl Iterator<Item = Frame> {
-        self.full.into_iter().chain((!self.open.0.is_empty()).then_some(self.open))
+    pub(super) fn push(&mut self, range: RangeId, part: Part) {
+        self.bytes += part.bytes();
+        self.frame.0.push((range, part));
+    }
+
+    pub(super) fn finish(self) -> Frame {
+        self.frame
     }
 }
 

@@ -1,6 +1,7 @@
 //! What a shard hands to the log in one turn.
 
 use protobuf::well_known_types::BytesValue;
+use smallvec::SmallVec;
 use std::fmt;
 
 /// A Raft group on this node. Zero is not used.
@@ -49,10 +50,15 @@ impl WalEntry {
 
     /// Copies the payload, which is these parts one after the other.
     pub fn of_parts(index: u64, parts: &[&[u8]]) -> Self {
-        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        Self::written(index, bytes, |out| parts.iter().for_each(|part| out.extend_from_slice(part)))
+    }
+
+    /// The payload is what `write` appends, about `bytes` in all.
+    pub fn written(index: u64, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) -> Self {
         let mut framed = Vec::with_capacity(INDEX_BYTES + bytes);
         framed.extend_from_slice(&index.to_le_bytes());
-        parts.iter().for_each(|part| framed.extend_from_slice(part));
+        write(&mut framed);
         let mut message = BytesValue::new();
         message.value = framed;
         Self(message)
@@ -92,7 +98,7 @@ pub(super) fn index_of(message: &BytesValue) -> u64 {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Operation {
     /// Entries with consecutive indexes; what the log has from the first of them on is replaced.
-    Append { group: GroupId, entries: Vec<BytesValue>, bytes: usize },
+    Append { group: GroupId, entries: SmallVec<BytesValue, 1>, bytes: usize },
     /// A record is set.
     Put { group: GroupId, record: Record, value: Vec<u8> },
     /// Drops the entries below `first_kept`.
@@ -115,17 +121,23 @@ const STEP_BYTES: usize = 64;
 const ENTRY_BYTES: usize = 32;
 
 impl WalBatch {
+    /// An empty batch with room for as many steps as this one has.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        Self { steps: Vec::with_capacity(self.steps.len().next_power_of_two()), bytes: 0 }
+    }
+
     /// Appends entries. If the log reaches to or beyond the first of them, its conflicting tail is replaced.
     ///
     /// # Panics
     /// If the indexes are not consecutive.
-    pub fn append(&mut self, group: GroupId, entries: Vec<WalEntry>) {
-        let Some(first) = entries.first().map(WalEntry::index) else { return };
-        let consecutive = entries.iter().zip(first..).all(|(entry, index)| entry.index() == index);
+    pub fn append(&mut self, group: GroupId, entries: impl IntoIterator<Item = WalEntry>) {
+        let entries: SmallVec<BytesValue, 1> = entries.into_iter().map(|entry| entry.0).collect();
+        let Some(first) = entries.first().map(index_of) else { return };
+        let consecutive = entries.iter().zip(first..).all(|(entry, index)| index_of(entry) == index);
         assert!(consecutive, "the entries of an append follow each other");
-        let bytes: usize = entries.iter().map(|entry| entry.0.value.len() + ENTRY_BYTES).sum();
+        let bytes: usize = entries.iter().map(|entry| entry.value.len() + ENTRY_BYTES).sum();
         self.bytes += bytes + STEP_BYTES;
-        let entries = entries.into_iter().map(|entry| entry.0).collect();
         self.steps.push(Operation::Append { group, entries, bytes });
     }
 

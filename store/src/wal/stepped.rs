@@ -12,6 +12,7 @@ use super::{RecoveredGroup, Wal};
 use crate::fatal::Fatal;
 use litemap::LiteMap;
 use protobuf::well_known_types::BytesValue;
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -39,19 +40,19 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl MemoryLog {
-    fn write(&self, batch: &WalBatch) {
+    fn write(&self, batch: &mut WalBatch) {
         let mut groups = locked(&self.0);
-        for step in &batch.steps {
+        for step in batch.steps.drain(..) {
             match step {
-                Operation::Append { group, entries, .. } => groups.entry(*group).or_default().append(entries),
+                Operation::Append { group, entries, .. } => groups.entry(group).or_default().append(entries),
                 Operation::Put { group, record, value } => {
-                    groups.entry(*group).or_default().records.insert(*record, value.clone());
+                    groups.entry(group).or_default().records.insert(record, value);
                 }
                 Operation::Compact { group, first_kept } => {
-                    let entries = &mut groups.entry(*group).or_default().entries;
-                    entries.drain(..entries.partition_point(|entry| index_of(entry) < *first_kept));
+                    let entries = &mut groups.entry(group).or_default().entries;
+                    entries.drain(..entries.partition_point(|entry| index_of(entry) < first_kept));
                 }
-                Operation::Delete { group } => drop(groups.remove(group)),
+                Operation::Delete { group } => drop(groups.remove(&group)),
             }
         }
     }
@@ -89,12 +90,12 @@ impl Group {
         first..first + self.entries.len() as u64
     }
 
-    fn append(&mut self, entries: &[BytesValue]) {
+    fn append(&mut self, entries: SmallVec<BytesValue, 1>) {
         let (from, held) = (index_of(&entries[0]), self.indexes());
         let fits = held.is_empty() || (held.start..=held.end).contains(&from);
         assert!(fits, "no append is ever refused here, so none leaves a hole: {from} after {held:?}");
         self.entries.truncate((from - held.start) as usize);
-        self.entries.extend(entries.iter().cloned());
+        self.entries.extend(entries);
     }
 }
 
@@ -141,7 +142,7 @@ impl Wal {
     /// Persists the first `kept` batches of the current write without notifying any port, as before a crash.
     pub fn cut_write(&self, kept: usize) {
         if let Some(steps) = &self.steps {
-            locked(&steps.under_way).iter().take(kept).for_each(|taken| steps.disk.write(&taken.batch));
+            locked(&steps.under_way).iter_mut().take(kept).for_each(|taken| steps.disk.write(&mut taken.batch));
         }
     }
 

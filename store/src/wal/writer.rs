@@ -100,6 +100,9 @@ impl Writer {
     /// Waits for more batches, as long as nobody waits for those that are queued.
     fn gather(&self) {
         let is_awaited = || self.shared.is_stopping() || self.has_batches(|of| !of.is_relaxed.load(Ordering::Relaxed));
+        if is_awaited() {
+            return;
+        }
         let until = Instant::now() + self.shared.config.relaxed_delay;
         while !is_awaited()
             && let Some(left) = until.checked_duration_since(Instant::now())
@@ -126,7 +129,9 @@ impl Writer {
     fn rest(&mut self) {
         let interval = if self.shared.space() == Space::Short { REFRESH_INTERVALS.1 } else { REFRESH_INTERVALS.0 };
         self.shared.writer.sleep(interval, || self.shared.is_stopping() || self.has_batches(|_| true));
-        self.refresh_if_due();
+        if !self.has_batches(|_| true) {
+            self.refresh_if_due();
+        }
     }
 
     fn refresh_if_due(&mut self) {

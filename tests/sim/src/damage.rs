@@ -38,7 +38,7 @@ impl Simulation {
 
 fn latest_members(stored: &Stored) -> &Membership {
     let later = stored.log.entries().rev().take_while(|entry| entry.id.index > stored.checkpoint.meta.last.index);
-    let mut changes =
-        later.filter_map(|entry| if let EntryKind::Membership(members) = &entry.kind { Some(members) } else { None });
+    let mut changes = later
+        .filter_map(|entry| if let EntryKind::Membership(members) = &entry.kind { Some(&**members) } else { None });
     changes.next().unwrap_or(&stored.checkpoint.meta.membership)
 }

@@ -7,7 +7,7 @@ use crate::options::{pick, within};
 use crate::replica::Ticket;
 use crate::world::{Answer, Input, World};
 use bifro_core::ids::{NodeId, RangeId};
-use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, Index, LogWrite, Role};
+use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, Index, LogWrite, Membership, Role};
 use std::time::Duration;
 
 impl Node {
@@ -117,7 +117,7 @@ impl Node {
                 EntryKind::Noop => None,
                 EntryKind::Data(data) => replica.machine.apply(Command::decode(data)),
                 EntryKind::Membership(members) => {
-                    replica.members = members.clone();
+                    replica.members = Membership::clone(members);
                     leaves = (!members.contains(id) && !members.is_joint()).then_some(replica.life);
                     None
                 }
@@ -128,7 +128,7 @@ impl Node {
                 shard.answers.push((ticket, answer));
             }
         }
-        self.running().multi.input(range).expect("it lives").handle_applied(now, last);
+        self.running().multi.handle_applied(now, range, last);
         if let Some(life) = leaves {
             let delay = within(&mut world.rng, Duration::from_secs(3));
             self.later(world, delay, Input::Remove { range, life });
@@ -148,7 +148,7 @@ impl Node {
         let now = self.clock.read(world.queue.now());
         let shard = self.running();
         let Some(group) = shard.multi.input(range) else { return Err(None) };
-        match group.propose(now, data) {
+        match group.propose(now, &data) {
             Ok(id) => {
                 let replica = shard.replicas.get_mut(&range).expect("it lives");
                 let before = replica.proposals.insert(id.index, (id.term, ticket));

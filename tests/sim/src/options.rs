@@ -129,6 +129,7 @@ impl Settings {
             apply_bytes_max: pick(rng, &[1 << 10, 4 << 20]),
             replayed_entries_max: pick(&mut rng.derive(1), &[0, 32, u64::MAX]),
             missed_bytes_max: pick(&mut rng.derive(2), &[0, 2 << 10, usize::MAX]),
+            spared_bytes_max: pick(&mut rng.derive(3), &[0, 1 << 10, usize::MAX]),
             ..Config::DEFAULT
         };
         Self {

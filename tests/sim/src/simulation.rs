@@ -332,7 +332,7 @@ impl Simulation {
             |members: &Membership| members.is_empty() || members.poll(|voter| Some(voter != NodeId(node))) == Poll::Won;
         let at_rest = self.nodes.iter().flat_map(|node| node.disk.all_stored()).all(|(_, stored)| {
             let changes = stored.log.entries().rev().filter_map(|entry| match &entry.kind {
-                EntryKind::Membership(members) => Some(members),
+                EntryKind::Membership(members) => Some(&**members),
                 _ => None,
             });
             !stored.is_refilling() && decides(&stored.checkpoint.meta.membership) && changes.take(3).all(decides)

@@ -184,7 +184,8 @@ fn an_old_pause_does_not_delay_wills() {
 
 #[test]
 fn messages_that_are_repeated_after_a_split_keep_their_order() {
-    let report = run(0..6, &Options { script: Some(Script::LongSplit), ..Options::new(3, 1) });
+    // Only about one seed in five has a refusal.
+    let report = run(0..24, &Options { script: Some(Script::LongSplit), ..Options::new(3, 1) });
     assert!(report.acknowledged > 0 && report.refused > 0, "{report}");
 }
 

@@ -8,7 +8,7 @@
 use bifro_core::changes::Changes;
 use bifro_core::ids::{ClusterId, NodeId, RangeId, RangeIdx, RangeKind};
 use bifro_core::time::Instant;
-use bifro_core::timing::FAILOVER;
+use bifro_core::timing::{FAILOVER, SPARED_FOR};
 use bifro_genesis::ClusterGenesis;
 use bifro_raft::Membership;
 use bifro_store::fatal::Fatal;
@@ -61,7 +61,7 @@ fn open(me: NodeId) -> (Host, Node) {
 
 /// Runs all hosts until none has anything to write or to send.
 fn settle(hosts: &mut [(Host, Node); 3], now: Instant) {
-    let mut is_busy = true;
+    let (mut is_busy, mut frames) = (true, Vec::new());
     while std::mem::take(&mut is_busy) {
         for from in 0..NODES.len() {
             let (host, node) = &mut hosts[from];
@@ -72,7 +72,8 @@ fn settle(hosts: &mut [(Host, Node); 3], now: Instant) {
                 node.finish_write();
                 is_busy = true;
             }
-            for (to, _, frame) in host.take_frames() {
+            frames.extend(host.take_frames());
+            for (to, _, frame) in frames.drain(..) {
                 let bytes =
                     postcard::serialize_with_flavor(&frame, Vec::with_capacity(frame.bytes())).expect("plain values");
                 let frame: Frame = postcard::from_bytes(&bytes).expect("it was just written");
@@ -101,6 +102,11 @@ fn main() {
         if (write + 1) % ROUND == 0 {
             settle(&mut hosts, now);
         }
+    }
+    // The followers that were spared get their entries, and all apply them.
+    for _ in 0..2 {
+        settle(&mut hosts, now);
+        now = now + SPARED_FOR;
     }
     settle(&mut hosts, now);
     for (host, id) in (0..writes).map(|write| (&hosts[leader_of(write)].0, range(write))) {

@@ -62,7 +62,7 @@ fn log_row(root: &Path, durability: Durability, entries: u64) -> String {
     while begun.elapsed() < SPAN {
         let mut batch = WalBatch::default();
         let some = (next..next + entries).map(|index| WalEntry::new(index, &[7; PAYLOAD_BYTES]));
-        batch.append(GroupId(1), some.collect());
+        batch.append(GroupId(1), some);
         next += entries;
         let sent = Instant::now();
         port.submit(batch).expect("there is room");

@@ -111,6 +111,7 @@ impl Session {
 
     /// Whether a queued message is waiting only for room on the wire. The driver calls [`Session::handle_writable`]
     /// when the wire has drained.
+    #[inline]
     pub fn wants_writable(&self) -> bool {
         let has_next = |outbound: &Outbound| outbound.queue.can_send(outbound.has_room(self.send_window));
         self.is_connected() && self.outbound.as_deref().is_some_and(has_next)

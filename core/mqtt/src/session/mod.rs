@@ -263,6 +263,7 @@ impl Session {
     /// Whether the driver should keep reading packets. False while CONNECT is in progress, so that packets sent ahead
     /// of CONNACK wait and a refused client is not served [MQTT5-3.1.4-6]. Also false while too many requests are
     /// unanswered, or a [`Question`] is.
+    #[inline]
     pub fn wants_packets(&self) -> bool {
         match &self.stage {
             Stage::Fresh(_) => true,
@@ -363,12 +364,14 @@ impl Session {
     }
 
     /// Bytes of queued messages.
+    #[inline]
     pub fn queued_bytes(&self) -> usize {
         let held = self.requests.as_deref().map_or(0, |requests| requests.lookups.bytes());
         self.outbound.as_deref().map_or(0, |outbound| outbound.queue.bytes()) + held
     }
 
     /// The part of [`Self::queued_bytes`] that is blobs, which other sessions may hold too.
+    #[inline]
     pub fn queued_blob_bytes(&self) -> usize {
         self.outbound.as_deref().map_or(0, |outbound| outbound.queue.blob_bytes())
     }

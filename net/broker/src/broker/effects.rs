@@ -26,7 +26,7 @@ impl Broker {
     fn run_effects_once(&mut self) {
         if self.hub.services.is_asked() {
             let Hub { clients, services, peers, remotes, .. } = &mut self.hub;
-            let mut completions = services.drain(peers, remotes, &clients.tenants);
+            let mut completions = services.drain(peers, remotes, clients);
             for completion in completions.drain(..) {
                 self.handle_completion(completion);
             }
@@ -112,7 +112,7 @@ impl Broker {
         let tickets = done.extract_if(.., |seq| seq.is_ticket());
         self.workers.finish_jobs(clients.now, services, slot, tickets, Fate::Done);
         if !done.is_empty() {
-            services.ask_inbox(clients, slot, ReqId::NONE, |owner| InboxRequest::Commit { owner, done });
+            services.commit(clients, slot, done);
         }
     }
 

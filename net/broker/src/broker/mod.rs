@@ -77,9 +77,10 @@ pub struct BrokerParts {
 /// 1. [`Self::begin_turn`], [`Self::note_idle`] and [`Self::set_clock`] if they are due, [`Self::poll_services`].
 /// 2. What has come in: [`Self::open`], [`Self::receive`], the `handle_*` methods, `Uplinks::turn`, and last
 ///    [`Self::end_read_empty`].
-/// 3. If latency matters: [`Self::flush_ahead`], [`Self::next_ring_op`].
+/// 3. If latency matters: [`Self::flush_ahead`], [`Self::next_ring_op`], [`Self::finish_last_send`].
 /// 4. [`Self::continue_shutdown`], [`Self::end_turn`].
 /// 5. What goes out: `Uplinks::flush`, [`Self::drain_to_peers`], [`Self::next_ring_op`].
+/// 6. For sends that have completed already: [`Self::finish_last_send`].
 ///
 /// The next turn is due at once if [`Self::has_more`], and otherwise at [`Self::next_deadline`].
 pub struct Broker {
@@ -269,19 +270,18 @@ impl Broker {
 
     fn handle_timers(&mut self) {
         let now = self.now();
-        let mut due = std::mem::take(&mut self.due);
-        self.hub.clients.wheel.advance(now, &mut due);
-        for slot in due.drain(..) {
-            self.handle_alarm(slot);
+        self.hub.clients.wheel.advance(now, &mut self.due);
+        for at in 0..self.due.len() {
+            self.handle_alarm(self.due[at]);
         }
-        self.due = due;
+        self.due.clear();
         self.hub.route(Event::Timeout);
         while let Some(slot) = self.endings.pop_overdue(&self.hub.clients, &self.hub.router) {
             self.hurry(slot);
         }
         let Hub { clients, services, router, last_words, .. } = &mut self.hub;
         last_words.expire(clients, services, router);
-        if services.peek().next_timeout().is_some_and(|at| at <= now) {
+        if services.peek().is_due(now) {
             services.ask().handle_timeout(now);
         }
         self.run_effects();
@@ -321,6 +321,14 @@ impl Broker {
         }
     }
 
+    pub(crate) const fn has_for_peers(&self) -> bool {
+        !self.hub.peers.queued.is_empty()
+    }
+
+    pub(crate) fn has_ring_ops(&self) -> bool {
+        !self.hub.clients.ring_ops.is_empty()
+    }
+
     /// Takes the messages for other shards, in order.
     pub fn drain_to_peers(&mut self) -> impl Iterator<Item = (ShardId, ShardMessage)> {
         self.metrics().mesh_sent.add(self.hub.peers.queued.len() as u64);
@@ -328,6 +336,7 @@ impl Broker {
     }
 
     /// The next thing to do with a socket. A connection is forgotten when its close is returned.
+    #[inline]
     pub fn next_ring_op(&mut self) -> Option<RingOp> {
         self.hub.clients.next_ring_op()
     }
@@ -346,7 +355,7 @@ impl Broker {
 
     /// When the next turn is due even if nothing arrives.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let Hub { clients, router, last_words, .. } = &self.hub;
+        let Hub { clients, router, last_words, remotes, .. } = &self.hub;
         // Nothing wakes this shard when another frees the memory of a tenant's quota, or when the node has caught up.
         let is_polling = self.is_shutting_down()
             || self.drain.is_some() && clients.conns.len() > 0
@@ -357,7 +366,8 @@ impl Broker {
         let open = earlier(clients.wheel.next(), clients.slow.next_timeout());
         let ending = earlier(self.endings.next_timeout(), last_words.next_timeout());
         let conns = earlier(earlier(open, ending), self.admission.arrivals.next_timeout());
-        earlier(earlier(conns, poll), earlier(router.next_timeout(), self.services().next_timeout()))
+        let publishes = earlier(router.next_timeout(), remotes.next_timeout());
+        earlier(earlier(conns, poll), earlier(publishes, self.services().next_timeout()))
     }
 
     /// Checks the invariants after a turn.

@@ -75,6 +75,17 @@ impl Broker {
         self.run_effects();
     }
 
+    /// Whether the success of this send needs no turn. [`Self::finish_last_send`] can take it then.
+    #[inline]
+    pub fn is_last_send(&self, slot: Slot, wire: &Wire) -> bool {
+        self.hub.clients.is_last_send(slot, wire)
+    }
+
+    /// As [`Self::handle_sent`], after [`Self::flush_ahead`] or between two turns.
+    pub fn finish_last_send(&mut self, slot: Slot, wire: Wire) {
+        self.hub.clients.finish_last_send(slot, wire);
+    }
+
     /// The answer to [`RingOp::Measure`](crate::RingOp::Measure). It may follow the end of a turn.
     pub fn handle_outflow(&mut self, slot: Slot, outflow: Outflow) {
         self.hub.clients.handle_outflow(slot, outflow);

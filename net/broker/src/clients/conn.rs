@@ -186,6 +186,7 @@ impl Conn {
     ///
     /// # Panics
     /// If that is 4 GiB or more; the high-water mark is far below.
+    #[inline]
     pub(crate) fn set_sending(&mut self, wire: &Wire) {
         let activity = self.activity.to_mut();
         activity.sending_bytes = u32::try_from(wire.len() + activity.unsent_bytes())
@@ -200,17 +201,26 @@ impl Conn {
         self.sending_bytes() + self.activity.wire.len() + self.staged.as_ref().map_or(0, |staged| staged.net.len())
     }
 
+    /// False if it has certainly nothing to send. Stages, parts and limits keep their own state.
+    pub(super) fn may_have_output(&self) -> bool {
+        let Activity { wire, parts, shaper, .. } = &*self.activity;
+        !wire.is_empty() || self.staged.is_some() || parts.is_some() || shaper.is_some()
+    }
+
     /// The outgoing bytes that may be answers to the peer's requests.
     pub(super) fn answer_bytes_max(&self) -> usize {
         self.outgoing_bytes() - self.activity.parts.as_ref().map_or(0, |parts| parts.message_bytes())
     }
 
     /// Bytes this connection holds on to at present. Blobs are [counted apart](super::blobs).
+    #[inline]
     pub(crate) fn held_bytes(&self) -> u64 {
-        let blobs = self.activity.sending_blob_bytes as usize
-            + self.activity.wire.blob_bytes()
-            + self.session.queued_blob_bytes();
-        (self.outgoing_bytes() + self.activity.partial.capacity() + self.session.queued_bytes() - blobs) as u64
+        let Activity { sending_blob_bytes, wire, partial, .. } = &*self.activity;
+        let all = self.outgoing_bytes() + partial.capacity() + self.session.queued_bytes();
+        if all == 0 {
+            return 0;
+        }
+        (all - *sending_blob_bytes as usize - wire.blob_bytes() - self.session.queued_blob_bytes()) as u64
     }
 
     /// Whether all received input that can be handled has been handled.

@@ -47,6 +47,7 @@ impl WirePool {
     }
 
     /// Takes a buffer back.
+    #[inline]
     pub(crate) fn put(&mut self, mut wire: Wire) {
         wire.clear();
         let capacity = wire.bytes.capacity();
@@ -77,7 +78,9 @@ impl Clients {
         }
         self.dirty.clear();
         self.framed_bytes = 0;
-        self.ring_ops.extend(self.acks.drain(..));
+        if !self.acks.is_empty() {
+            self.ring_ops.extend(self.acks.drain(..));
+        }
     }
 
     /// Hands the output that begins with a message to the ring, if few connections have any. Returns true if the ring
@@ -97,7 +100,12 @@ impl Clients {
     }
 
     fn flush_one(&mut self, slot: Slot) {
-        self.write_out(slot);
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        if conn.may_have_output() {
+            self.write_out(slot);
+        } else if let Some(activity) = conn.activity.get_mut().filter(|activity| activity.wire.bytes.capacity() > 0) {
+            self.outboxes.wires.put(std::mem::take(&mut activity.wire));
+        }
         // Once per turn is enough: anything that makes a timer earlier also marks the connection dirty.
         self.schedule(slot);
         self.after_write(slot);
@@ -176,20 +184,45 @@ impl Clients {
         }
     }
 
-    /// Handles a send that has completed or failed.
-    pub(crate) fn handle_sent(&mut self, slot: Slot, wire: Wire, error: Option<&io::Error>) {
-        let sent = wire.len();
+    /// Whether a connection has nothing to do when this send completes, but to free its memory.
+    #[inline]
+    pub(crate) fn is_last_send(&self, slot: Slot, wire: &Wire) -> bool {
+        self.conns.get(slot).is_some_and(|conn| {
+            let is_plain = wire.shared_bytes() == 0 && conn.activity.parts.is_none() && conn.activity.shaper.is_none();
+            let is_awaited = conn.closing || conn.congested || conn.paused.any() || conn.session.wants_writable();
+            is_plain && !is_awaited && conn.outgoing_bytes() == wire.len() && self.slow.is_idle()
+        })
+    }
+
+    /// Handles such a send when the input of the turn has been handled.
+    pub(crate) fn finish_last_send(&mut self, slot: Slot, wire: Wire) {
+        self.release_sent(slot, wire, true);
+        if self.conns.get(slot).is_some_and(|conn| !conn.dirty) {
+            self.recount(slot);
+            self.trim(slot);
+        }
+    }
+
+    #[inline]
+    fn release_sent(&mut self, slot: Slot, wire: Wire, has_succeeded: bool) {
+        let sent = if has_succeeded { wire.len() as u64 } else { 0 };
         self.outboxes.wires.put(wire);
         let Some(conn) = self.conns.get_mut(slot) else { return };
         conn.set_sending(&Wire::new());
+        self.metrics.sent_bytes.add(sent);
+        conn.traffic.bytes_sent += sent;
+        if conn.admitted {
+            self.outboxes.traffic.of(conn.session.tenant()).bytes_sent.add(sent);
+        }
+    }
+
+    /// Handles a send that has completed or failed.
+    pub(crate) fn handle_sent(&mut self, slot: Slot, wire: Wire, error: Option<&io::Error>) {
+        self.release_sent(slot, wire, error.is_none());
+        let Some(conn) = self.conns.get_mut(slot) else { return };
         if error.is_some() {
             conn.activity.to_mut().ending.broken = true;
             return self.mark_dirty(slot);
-        }
-        self.metrics.sent_bytes.add(sent as u64);
-        conn.traffic.bytes_sent += sent as u64;
-        if conn.admitted {
-            self.outboxes.traffic.of(conn.session.tenant()).bytes_sent.add(sent as u64);
         }
         let drained = conn.sending_bytes() + conn.activity.wire.len() <= self.budget.high_water_bytes() / 2;
         if conn.paused.has(PauseReasons::UNREAD) && conn.answer_bytes_max() <= self.budget.high_water_bytes() / 2 {
@@ -231,6 +264,7 @@ impl Clients {
     }
 
     /// Returns the next operation for the ring. A connection is removed when its close or abort is returned.
+    #[inline]
     pub(crate) fn next_ring_op(&mut self) -> Option<RingOp> {
         loop {
             let op = self.ring_ops.pop_front()?;

@@ -2,12 +2,11 @@
 
 use super::peers::{Peers, ShardMessage};
 use super::remotes::Remotes;
-use crate::clients::tenants::TenantTable;
 use crate::clients::{BlobKey, Clients};
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::delayed::DueMessage;
-use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
+use bifro_core::ids::{ConnRef, InboxSeq, ReqId, Slot, TenantIdx};
 use bifro_core::ports::{AttachTerms, Completion, InboxRequest, Out, OwnerRef, PortError, StoredPublish};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
@@ -114,13 +113,16 @@ impl Port {
     /// Passes on what the services have for other shards and nodes, and returns what they have for this shard. Give the
     /// buffer back with [`Self::recycle`].
     #[inline]
-    pub(crate) fn drain(&mut self, peers: &mut Peers, remotes: &mut Remotes, tenants: &TenantTable) -> Vec<Completion> {
+    pub(crate) fn drain(&mut self, peers: &mut Peers, remotes: &mut Remotes, clients: &Clients) -> Vec<Completion> {
         self.asked = false;
         self.services.drain(&mut self.out);
-        peers.queued.extend(self.out.sends.drain(..).map(|(shard, message)| (shard, ShardMessage::Service(message))));
-        for send in self.out.remote.drain(..) {
-            remotes.send_service(&send, tenants);
+        if !self.out.sends.is_empty() {
+            peers
+                .queued
+                .extend(self.out.sends.drain(..).map(|(shard, message)| (shard, ShardMessage::Service(message))));
         }
+        self.out.remote.iter().for_each(|send| remotes.send_service(clients.now, send, &clients.tenants));
+        self.out.remote.clear();
         std::mem::take(&mut self.out.completions)
     }
 
@@ -180,6 +182,18 @@ impl Port {
     ) {
         if let Some(((range, inbox), epoch)) = clients.conns.get(slot).and_then(|conn| conn.session.inbox()) {
             self.ask().ask_inbox(clients.now, req, range, request(OwnerRef { inbox, epoch }));
+        }
+    }
+
+    /// Tells the connection's inbox, if it has one, that the client has acknowledged these messages.
+    pub(crate) fn commit(&mut self, clients: &Clients, slot: Slot, done: Vec<InboxSeq>) {
+        let Some(session) = clients.conns.get(slot).map(|conn| &conn.session) else { return };
+        let Some(((range, inbox), epoch)) = session.inbox() else { return };
+        let owner = OwnerRef { inbox, epoch };
+        if done.len() == 1 && !session.awaits_acknowledgement() {
+            self.ask().commit_last(clients.now, range, owner, done);
+        } else {
+            self.ask().ask_inbox(clients.now, ReqId::NONE, range, InboxRequest::Commit { owner, done });
         }
     }
 

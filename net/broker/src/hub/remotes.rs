@@ -9,7 +9,8 @@ use crate::publish::{Caller, Forward, LinkState, NodeReply, NodeRequest, Target}
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{RemoteSend, Via};
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::LAZY_SEND_MAX;
 use bifro_transport::links::{Blocks, Lane, LinkVersion};
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -18,6 +19,9 @@ use smallvec::SmallVec;
 /// Bytes that may wait for one node on one shard. Further messages are dropped or refused.
 const NODE_QUEUE_BYTES: usize = 16 << 20;
 
+/// Lazy frames leave when they fill most of a small datagram.
+const LAZY_BYTES_MAX: usize = 1_000;
+
 /// The buffers of this shard's end of a link.
 #[derive(Debug, Default)]
 struct Link {
@@ -25,6 +29,8 @@ struct Link {
     version: Option<LinkVersion>,
     /// Frames that wait for the end of the turn, for room in the link, or for a link.
     batch: Blocks,
+    /// How many bytes at the start of `batch` are [lazy](RemoteSend::is_lazy), and until when they may wait.
+    lazy: Option<(usize, Instant)>,
     /// Frames for [`Lane::Urgent`].
     urgent: Blocks,
     /// Frames for [`Lane::Bulk`].
@@ -41,6 +47,11 @@ struct Link {
 }
 
 impl Link {
+    /// Whether `batch` has no frame that must leave in this turn.
+    fn is_all_lazy(&self) -> bool {
+        self.batch.queued() == self.lazy.map_or(0, |(bytes, _)| bytes)
+    }
+
     fn capacity(&self) -> usize {
         let partial: usize = self.partial.iter().map(Vec::capacity).sum();
         self.batch.capacity()
@@ -78,6 +89,8 @@ pub(crate) struct Remotes {
     active: Vec<Via>,
     /// The capacity of the links that are not active.
     resting_bytes: usize,
+    /// The first time of a link's `lazy` after the last flush.
+    due_at: Option<Instant>,
 }
 
 impl Remotes {
@@ -179,13 +192,19 @@ impl Remotes {
     }
 
     /// Sends a message of the services. It is dropped if the link is down.
-    pub(crate) fn send_service(&mut self, send: &RemoteSend, tenants: &TenantTable) {
+    pub(crate) fn send_service(&mut self, now: Instant, send: &RemoteSend, tenants: &TenantTable) {
         let Some(link) = self.activate(send.via).filter(|link| link.version.is_some()) else { return };
         let tenant = send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name);
         match send.lane {
             Lane::Urgent => frames::put_whole_service(tenant, &send.bytes, &mut link.urgent),
             Lane::Bulk => frames::put_service(tenant, &send.bytes, &mut link.bulk),
-            Lane::Control => frames::put_service(tenant, &send.bytes, &mut link.batch),
+            Lane::Control => {
+                let may_wait = send.is_lazy && link.is_all_lazy() && link.batch.queued() < LAZY_BYTES_MAX;
+                frames::put_service(tenant, &send.bytes, &mut link.batch);
+                if may_wait {
+                    link.lazy = Some((link.batch.queued(), link.lazy.map_or(now + LAZY_SEND_MAX, |(_, until)| until)));
+                }
+            }
         }
     }
 
@@ -199,6 +218,7 @@ impl Remotes {
     }
 
     /// Bytes that wait for other nodes.
+    #[inline]
     pub(crate) fn bytes(&self) -> u64 {
         let active = self.active.iter().map(|via| self.links[via].capacity());
         (self.resting_bytes + active.sum::<usize>()) as u64
@@ -206,7 +226,7 @@ impl Remotes {
 
     /// Whether anything waits to be sent over a link that this shard has opened.
     pub(crate) fn has_requests(&self) -> bool {
-        self.active_outgoing().any(|to| !to.batch.is_empty())
+        self.active_outgoing().any(|to| !to.is_all_lazy())
     }
 
     /// The size of what waits there.
@@ -238,15 +258,24 @@ impl Remotes {
         }
     }
 
+    /// When lazy frames must leave.
+    pub(crate) const fn next_timeout(&self) -> Option<Instant> {
+        self.due_at
+    }
+
     /// Offers each link's batches to `send`, which returns whether the link has taken one.
-    pub(crate) fn flush(&mut self, mut send: impl FnMut(Via, Lane, &Bytes) -> bool) {
+    pub(crate) fn flush(&mut self, now: Instant, mut send: impl FnMut(Via, Lane, &Bytes) -> bool) {
+        self.due_at = None;
         self.active.retain(|&via| {
             let link = self.links.get_mut(&via).expect("an active link exists");
             if !link.taken.is_empty() {
                 frames::put_taken(&link.taken, &mut link.batch);
                 link.taken.clear();
             }
-            if link.version.is_some() {
+            let is_alone = link.is_all_lazy() && link.urgent.is_empty() && link.bulk.is_empty();
+            link.lazy.take_if(|(_, until)| !is_alone || *until <= now);
+            self.due_at = earlier(self.due_at, link.lazy.map(|(_, until)| until));
+            if link.version.is_some() && link.lazy.is_none() {
                 link.batch.hand_over(|block| send(via, Lane::Control, block));
                 link.urgent.hand_over(|block| send(via, Lane::Urgent, block));
                 link.bulk.hand_over(|block| send(via, Lane::Bulk, block));

@@ -273,6 +273,7 @@ impl Router {
     }
 
     /// Returns stalled messages to their places.
+    #[inline]
     pub(super) fn resume_stalled(&mut self, driver: &mut impl Driver) {
         if !self.can_resume(&driver.cluster()) {
             return;
@@ -400,6 +401,7 @@ impl Router {
     }
 
     /// Lets those go on that have waited for [`FIFO_WAIT_MAX`], unless everything is slow.
+    #[inline]
     pub(super) fn expire_fifos(&mut self, driver: &mut impl Driver) {
         while let Some(&(at, since, place)) = self.fifos.deadlines.front() {
             let is_timed = self.fifos.is_timed(place);

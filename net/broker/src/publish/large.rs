@@ -132,6 +132,7 @@ impl Router {
     }
 
     /// Lets messages go on while the window has room.
+    #[inline]
     pub(super) fn admit_large(&mut self, driver: &mut impl Driver) {
         while let Some(turn) = self.large.turns.front() {
             let needed = match turn {

@@ -117,6 +117,7 @@ impl Router {
     }
 
     /// Sends the answers of this turn. `Paced` goes first, because `Taken` lets the publisher go on.
+    #[inline]
     pub(super) fn send_answers(&mut self, driver: &mut impl Driver) {
         for (shard, Answers { taken, behind, caught_up, barriers }) in
             (0..self.settings.shards).map(ShardId).zip(&mut self.answers)

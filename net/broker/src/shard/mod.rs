@@ -50,6 +50,8 @@ const ENDS_PER_TURN: usize = 256;
 const ENDS_SKIPPED_MAX: usize = 4_096;
 /// How long a listener that cannot accept waits.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);
+/// After a turn with less work, new input is unlikely. So the shard does not look for any before it parks.
+const BRIEF_WORK: usize = 256;
 /// A shard runs a turn at least this often, so that the admin thread sees that it is alive.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
 
@@ -91,7 +93,7 @@ pub struct Shard {
     clock: Clock,
     beat: Box<dyn Fn(Instant)>,
     pauses: PauseDetector,
-    /// The last turn had nothing to do.
+    /// The shard has been without input since its last turn.
     was_idle: bool,
     /// Number of the turn.
     turn: u32,
@@ -117,10 +119,10 @@ pub struct Shard {
 
 /// The outcome of a turn.
 enum Turn {
-    /// There was something to do, or still is.
-    Worked,
-    /// There was nothing to do.
-    Idle,
+    /// There is more to do, or probably will be.
+    Busy,
+    /// Nothing is left to do.
+    Done,
     /// The shard has shut down: this was the last turn.
     Stopped,
 }
@@ -179,11 +181,8 @@ impl Shard {
         loop {
             match self.turn()? {
                 // Other tasks of the executor get their turn here, once a millisecond.
-                Turn::Worked => self.ring.park(Some(Duration::ZERO)).await?,
-                Turn::Idle => {
-                    self.was_idle = true;
-                    self.park().await?;
-                }
+                Turn::Busy => _ = self.ring.park(Some(Duration::ZERO)).await?,
+                Turn::Done => self.park().await?,
                 Turn::Stopped => {
                     self.ring.turn(&mut self.ring_events)?;
                     return Ok(());
@@ -206,7 +205,12 @@ impl Shard {
             self.broker.set_clock(self.clock.calendar());
         }
         self.end_reset_newcomers();
-        self.events.extend(self.ring_events.drain(..));
+        if self.events.is_empty() {
+            let emptied = std::mem::replace(&mut self.events, std::mem::take(&mut self.ring_events).into());
+            self.ring_events = emptied.into();
+        } else {
+            self.events.extend(self.ring_events.drain(..));
+        }
         let worked = !self.events.is_empty() || !self.ended.is_empty() || self.shares.unfinished.is_some();
         let worked = self.broker.poll_services() || worked;
         self.handle_ring_events();
@@ -217,23 +221,45 @@ impl Shard {
         self.broker.end_read_empty(|slot| is_behind || self.ring.has_unread(slot));
         if worked && self.broker.flush_ahead() {
             self.queue_ring_ops();
-            // The next turn handles what completes. It follows at once, because this one has worked.
-            self.ring.turn(&mut self.ring_events)?;
+            self.submit_sends()?;
         }
         self.retry_accepts();
         self.open_when_recovered();
         let has_stopped = self.broker.continue_shutdown();
-        self.finish_turn();
+        let has_sends = self.finish_turn();
+        let is_brief = self.broker.work() < BRIEF_WORK;
+        if is_brief && has_sends {
+            self.submit_sends()?;
+        }
         let metrics = self.broker.metrics();
         metrics.turns.add(u64::from(worked));
         metrics.mesh_overflow.set(self.mesh.overflow_len() as u64);
         metrics.ring_enters.set(self.ring.counters().enters);
+        self.was_idle = !worked;
         let has_more = self.broker.has_more() || self.uplinks.as_ref().is_some_and(Uplinks::has_more);
-        Ok(match (has_stopped, worked || has_more) {
+        let is_busy = has_more || !self.ring_events.is_empty() || worked && (!is_brief || self.has_input());
+        Ok(match (has_stopped, is_busy) {
             (true, _) => Turn::Stopped,
-            (false, true) => Turn::Worked,
-            (false, false) => Turn::Idle,
+            (false, true) => Turn::Busy,
+            (false, false) => Turn::Done,
         })
+    }
+
+    /// Whether input waits here for a later turn.
+    fn has_input(&self) -> bool {
+        !self.events.is_empty() || !self.ended.is_empty() || !self.from_peers.is_empty() || !self.shares.is_empty()
+    }
+
+    /// Submits the sends now, and takes those that complete at once, so that they need no turn of their own.
+    fn submit_sends(&mut self) -> io::Result<()> {
+        self.ring.submit(&mut self.ring_events)?;
+        let needs_no_turn = |broker: &Broker, event: &RingEvent| matches!(event, RingEvent::Sent { slot, wire, error: None } if broker.is_last_send(*slot, wire));
+        while let Some(RingEvent::Sent { slot, wire, .. }) =
+            self.ring_events.pop_if(|event| needs_no_turn(&self.broker, event))
+        {
+            self.broker.finish_last_send(slot, wire);
+        }
+        Ok(())
     }
 
     /// The time. The broker first learns of a pause that has ended.
@@ -271,14 +297,20 @@ impl Shard {
         }
     }
 
-    /// Hands everything that was produced to the mesh and the ring.
-    fn finish_turn(&mut self) {
+    /// Hands everything that was produced to the mesh and the ring. Returns true if the ring has got anything.
+    fn finish_turn(&mut self) -> bool {
         self.broker.end_turn(self.overflow_bytes);
         if let Some(uplinks) = &mut self.uplinks {
             uplinks.flush(&mut self.broker);
         }
-        self.send_to_peers();
-        self.queue_ring_ops();
+        if self.broker.has_for_peers() || self.mesh.overflow_len() > 0 {
+            self.send_to_peers();
+        }
+        let has_ops = self.broker.has_ring_ops();
+        if has_ops {
+            self.queue_ring_ops();
+        }
+        has_ops
     }
 
     fn queue_ring_ops(&mut self) {
@@ -335,6 +367,9 @@ impl Shard {
 
     /// Handles messages from other shards. Returns true if there were any.
     fn handle_peers(&mut self) -> bool {
+        if self.from_peers.is_empty() && !self.mesh.has_messages() {
+            return false;
+        }
         let own = self.broker.work();
         let mut handled = 0;
         // Other shards get half as much work as the local connections, however busy those are.
@@ -360,6 +395,9 @@ impl Shard {
 
     /// Handles commands from other threads. Returns true if there were any.
     fn handle_commands(&mut self) -> bool {
+        if self.inlet.is_empty() {
+            return false;
+        }
         for handled in 0..COMMANDS_PER_TURN {
             let Some(command) = self.inlet.pop() else { return handled > 0 };
             self.broker.handle_command(command);
@@ -469,6 +507,9 @@ impl Shard {
 
     /// Resumes paused listeners after their back-off.
     fn retry_accepts(&mut self) {
+        if self.accept_retries.is_empty() {
+            return;
+        }
         let (now, ring, listeners) = (self.broker.now(), &mut self.ring, &self.broker.hub.clients.settings.listeners);
         self.accept_retries.retain_mut(|(at, listener)| {
             if *at > now {
@@ -492,10 +533,10 @@ impl Shard {
             let next = earlier(self.broker.next_deadline(), accept);
             let next = earlier(next, self.uplinks.as_ref().and_then(Uplinks::next_timeout));
             let most = if self.gate.is_none() { HEARTBEAT } else { RECOVERY_POLL };
-            let delay = next.map_or(most, |at| at.since(self.broker.now()).min(most));
+            let until = next.unwrap_or(Instant::NEVER).min(self.broker.now() + most);
             self.broker.metrics().parks.add(1);
-            self.pauses.sleep_until(self.broker.now() + delay);
-            self.ring.park(Some(delay)).await?;
+            self.pauses.sleep_until(until);
+            self.was_idle |= self.ring.park(Some(until.since(self.broker.now()))).await?;
         }
         self.mesh.unpark();
         Ok(())

@@ -57,6 +57,11 @@ pub(super) struct Shares {
 }
 
 impl Shares {
+    /// Whether no input waits.
+    pub(super) fn is_empty(&self) -> bool {
+        self.bulk.is_empty() && self.small.is_empty() && self.unfinished.is_none()
+    }
+
     fn work_of(&mut self, tenant: TenantIdx, turn: u32) -> &mut usize {
         let index = tenant.0 as usize;
         if index >= self.work.len() {

@@ -142,8 +142,7 @@ impl<T: Transport> Uplinks<T> {
 
     /// Passes what has arrived to the broker, and dials missing links. Returns true if there was anything to do.
     pub fn turn(&mut self, broker: &mut Broker) -> bool {
-        let is_due = self.next_timeout().is_some_and(|at| at <= broker.now());
-        if !is_due && !self.has_more() {
+        if !self.has_more() && self.next_timeout().is_none_or(|at| at > broker.now()) {
             return false;
         }
         self.is_readable = false;
@@ -169,7 +168,7 @@ impl<T: Transport> Uplinks<T> {
     /// Hands what this turn has for other nodes to the links.
     pub fn flush(&mut self, broker: &mut Broker) {
         let now = broker.now();
-        broker.hub.remotes.flush(|via, lane, bytes| {
+        broker.hub.remotes.flush(now, |via, lane, bytes| {
             self.carriers.get(&via).is_some_and(|&link| self.links.send_run(link, lane, bytes).is_ok())
         });
         self.links.transmit(now);

@@ -113,7 +113,7 @@ impl Cluster {
     fn collect(&mut self) {
         for (node, of) in self.nodes.iter_mut().enumerate() {
             for (shard, broker) in of.brokers.iter_mut().enumerate() {
-                broker.hub.remotes.flush(|via, _, batch| {
+                broker.hub.remotes.flush(broker.hub.clients.now, |via, _, batch| {
                     let (to, end, there) = match via {
                         Via::To(to) => {
                             let to = usize::from(to.0) - 1;

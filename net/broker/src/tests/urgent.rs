@@ -6,7 +6,7 @@ use crate::hub::Hub;
 use crate::shard::TURN_WORK;
 use crate::{Uplinks, frames};
 use bifro_core::ports::{RemoteSend, Via};
-use bifro_core::timing::ROUTE_LEASE_RENEWAL;
+use bifro_core::timing::{LAZY_SEND_MAX, ROUTE_LEASE_RENEWAL};
 use bifro_transport::links::{Blocks, Hello, Lane, LinkCounters, LinkEvent, LinkId, SendError};
 use bytes::Bytes;
 use std::net::SocketAddr;
@@ -66,7 +66,8 @@ impl bifro_transport::links::Transport for Script {
 fn renewal(cluster: &mut Cluster) -> (Lane, Bytes) {
     cluster.nodes[1].advance(ROUTE_LEASE_RENEWAL);
     let mut found = None;
-    cluster.nodes[1].brokers[0].hub.remotes.flush(|via, lane, batch| {
+    let hub = &mut cluster.nodes[1].brokers[0].hub;
+    hub.remotes.flush(hub.clients.now, |via, lane, batch| {
         if matches!(via, Via::From(..)) {
             found = Some((lane, batch.clone()));
         }
@@ -128,13 +129,44 @@ fn a_bulk_message_arrives_in_parts_on_its_own_lane() {
     let frame = frames::next(&mut &request[..], clients.now, &mut frames::Last::of(&[]));
     let Some(frames::Frame::Service { bytes, .. }) = frame else { panic!("{frame:?}") };
     let (via, bytes) = (Via::From(idx(0), ShardId(0)), bytes.to_vec());
-    let send = RemoteSend { via, tenant: None, bytes, lane: Lane::Bulk };
-    remotes.send_service(&send, &clients.tenants);
+    let send = RemoteSend { via, tenant: None, bytes, lane: Lane::Bulk, is_lazy: false };
+    remotes.send_service(clients.now, &send, &clients.tenants);
     let mut batches = Vec::new();
-    remotes.flush(|_, lane, batch| {
+    remotes.flush(clients.now, |_, lane, batch| {
         assert_eq!(lane, Lane::Bulk);
         batches.push((lane, batch.clone()));
         true
     });
     assert_eq!(turn_with(&mut cluster, batches).transport().sent, [Lane::Urgent], "the lease is granted");
+}
+
+#[test]
+fn a_lazy_message_leaves_with_the_next_one_or_when_its_time_is_over() {
+    let mut cluster = Cluster::new(2);
+    let Hub { remotes, clients, .. } = &mut cluster.nodes[1].brokers[0].hub;
+    let (start, via) = (clients.now, Via::To(idx(0)));
+    let mut turn = |now, sends: &[(Lane, bool)]| {
+        for &(lane, is_lazy) in sends {
+            remotes.send_service(
+                now,
+                &RemoteSend { via, tenant: None, bytes: vec![0xAB; 200], lane, is_lazy },
+                &clients.tenants,
+            );
+        }
+        let mut bytes = 0;
+        remotes.flush(now, |_, _, batch| {
+            bytes += batch.iter().filter(|byte| **byte == 0xAB).count();
+            true
+        });
+        (bytes / 200, remotes.next_timeout())
+    };
+    let (lazy, end) = ((Lane::Control, true), start + LAZY_SEND_MAX);
+    for lane in Lane::ALL {
+        assert_eq!(turn(start, &[lazy]), (0, Some(end)));
+        assert_eq!(turn(start, &[(lane, false), lazy]), (3, None));
+    }
+    assert_eq!(turn(start, &[lazy; 4]), (4, None), "they fill a datagram");
+    assert_eq!(turn(start, &[lazy]), (0, Some(end)));
+    assert_eq!(turn(start + LAZY_SEND_MAX / 2, &[lazy]), (0, Some(end)), "the first one sets the time");
+    assert_eq!(turn(end, &[]), (2, None));
 }

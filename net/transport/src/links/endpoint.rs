@@ -27,6 +27,7 @@ use quinn_proto::{
     EndpointConfig, IdleTimeout, Incoming, MtuDiscoveryConfig, RandomConnectionIdGenerator, ServerConfig, Transmit,
     TransportConfig, VarInt,
 };
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -48,8 +49,10 @@ pub struct Links {
     links: Vec<Option<Link>>,
     /// The next timeout of each link.
     timeouts: Vec<Option<std::time::Instant>>,
+    /// The first of them, or of `blocked`, after the last transmit. Whatever moves one makes its link dirty.
+    due_at: Option<Instant>,
     /// The time of the last read.
-    read_at: Option<std::time::Instant>,
+    read_at: Option<Instant>,
     /// Generation of the next link.
     generation: u32,
     /// Incoming connections that have not proven the secret.
@@ -57,7 +60,7 @@ pub struct Links {
     /// Links to poll for events.
     touched: Vec<usize>,
     /// Links that may have something to transmit.
-    dirty: Vec<usize>,
+    dirty: VecDeque<usize>,
     /// Events to return from the next read.
     events: Vec<LinkEvent>,
     arrivals: Vec<Arrival>,
@@ -120,11 +123,12 @@ impl Links {
             client,
             links: Vec::new(),
             timeouts: Vec::new(),
+            due_at: None,
             read_at: None,
             generation: 0,
             unproven: 0,
             touched: Vec::new(),
-            dirty: Vec::new(),
+            dirty: VecDeque::new(),
             events: Vec::new(),
             arrivals: Vec::new(),
             buffer: Vec::new(),
@@ -166,7 +170,7 @@ impl Links {
         push(link.outgoing(lane));
         let (index, dirty) = (link.id.index as usize, std::mem::replace(&mut link.dirty, true));
         if !dirty {
-            self.dirty.push(index);
+            self.dirty.push_back(index);
         }
         self.counters.bytes_sent += bytes as u64;
         Ok(())
@@ -259,7 +263,7 @@ impl Links {
         if let Some(link) = self.links[index].as_mut()
             && !std::mem::replace(&mut link.dirty, true)
         {
-            self.dirty.push(index);
+            self.dirty.push_back(index);
         }
     }
 
@@ -311,7 +315,9 @@ impl Links {
 
     /// Takes the next datagram of an arrival.
     fn handle_datagram(&mut self, now: std::time::Instant, arrival: &mut Arrival) {
-        let mut datagram = arrival.bytes.split_to(arrival.stride.min(arrival.bytes.len()));
+        let is_last = arrival.bytes.len() <= arrival.stride;
+        let mut datagram =
+            if is_last { std::mem::take(&mut arrival.bytes) } else { arrival.bytes.split_to(arrival.stride) };
         self.counters.datagrams_received += 1;
         if Echo::decode(Echo::PROBE, &datagram).is_some_and(|echo| echo.nonce == self.config.me.nonce) {
             datagram[..Echo::ANSWER.len()].copy_from_slice(&Echo::ANSWER);
@@ -494,17 +500,17 @@ impl Transport for Links {
         }
     }
 
-    fn read(&mut self, now: Instant, events: &mut Vec<LinkEvent>) {
-        let now = self.config.clock.monotonic(now);
-        let before = self.read_at.replace(now);
-        if before.is_some_and(|before| now.saturating_duration_since(before) > STALE) {
+    fn read(&mut self, moment: Instant, events: &mut Vec<LinkEvent>) {
+        let is_stale = self.read_at.replace(moment).is_some_and(|before| before + STALE < moment);
+        let now = self.config.clock.monotonic(moment);
+        if is_stale {
             self.expire(now);
         }
         self.receive(now);
         self.expire(now);
-        self.follow_ways(now);
-        let mut touched = std::mem::take(&mut self.touched);
-        for index in touched.drain(..) {
+        self.follow_ways(moment);
+        for at in 0..self.touched.len() {
+            let index = self.touched[at];
             self.with(index, now, |link, context| {
                 link.touched = false;
                 link.progress(context);
@@ -512,41 +518,35 @@ impl Transport for Links {
             self.mark_dirty(index);
             self.sync_endpoint(index);
         }
-        self.touched = touched;
+        self.touched.clear();
         events.append(&mut self.events);
     }
 
     fn transmit(&mut self, now: Instant) {
-        let now = self.config.clock.monotonic(now);
-        if !self.socket.unblock() {
-            self.blocked = Some(now + BLOCKED);
+        if self.dirty.is_empty() && self.blocked.is_none() {
             return;
         }
-        self.blocked = None;
-        let mut dirty = std::mem::take(&mut self.dirty);
-        let mut done = 0;
-        for index in &dirty {
-            if self.blocked.is_some() {
-                break;
-            }
-            done += 1;
-            if let Some(link) = self.links[*index].as_mut() {
+        let now = self.config.clock.monotonic(now);
+        self.blocked = (!self.socket.unblock()).then(|| now + BLOCKED);
+        // A link that has more is listed again, behind those that are not reached.
+        for _ in 0..self.dirty.len() {
+            let Some(index) = self.dirty.pop_front_if(|_| self.blocked.is_none()) else { break };
+            if let Some(link) = self.links[index].as_mut() {
                 link.dirty = false;
-                self.transmit_link(*index, now);
-                self.sync_endpoint(*index);
+                self.transmit_link(index, now);
+                self.sync_endpoint(index);
             }
         }
-        // Links that were not reached go first next time, before those that were served and have more.
-        dirty.drain(..done);
-        dirty.append(&mut self.dirty);
-        self.dirty = dirty;
+        let soonest = self.timeouts.iter().flatten().chain(&self.blocked).min();
+        self.due_at = soonest.map(|at| self.config.clock.moment(*at));
     }
 
+    #[inline]
     fn next_timeout(&self) -> Option<Instant> {
-        let soonest = self.timeouts.iter().copied().chain([self.blocked]).flatten().min();
-        earlier(soonest.map(|at| self.config.clock.moment(at)), self.ways.next_timeout())
+        earlier(self.due_at, self.ways.next_timeout())
     }
 
+    #[inline]
     fn has_more(&self) -> bool {
         self.more_to_read
             || !self.events.is_empty()
@@ -554,6 +554,7 @@ impl Transport for Links {
             || (!self.dirty.is_empty() && self.blocked.is_none())
     }
 
+    #[inline]
     fn counters(&self) -> LinkCounters {
         LinkCounters { shards_relayed: self.ways.relayed() as u64, ..self.counters }
     }

@@ -83,6 +83,7 @@ impl Blocks {
     }
 
     /// Offers the blocks, oldest first, until `take` refuses one. That block and later ones stay queued.
+    #[inline]
     pub fn hand_over(&mut self, mut take: impl FnMut(&Bytes) -> bool) {
         self.finish_block();
         while let Some(block) = self.full.pop_front_if(|block| take(block)) {
@@ -90,6 +91,7 @@ impl Blocks {
         }
     }
 
+    #[inline]
     fn finish_block(&mut self) {
         if !self.last.is_empty() {
             self.full.push_back(self.last.split().freeze());

@@ -125,7 +125,12 @@ impl Ring {
 
     /// Collects the completions that precede the accepted connections, then polls the listeners again. io_uring
     /// reports about 20 at a time, and a client's DISCONNECT must be read before the CONNECT of its next connection.
+    #[inline]
     pub(super) fn finish_accepts(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+        if self.accepted.is_empty() { Ok(()) } else { self.catch_up_with_accepts(events) }
+    }
+
+    fn catch_up_with_accepts(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         for _ in 0..CATCH_UPS_MAX {
             if self.accepted.is_empty() || !self.kernel.has_work() {
                 break;

@@ -227,8 +227,13 @@ impl Buffers {
 
     /// Releases memory after a burst. Call only before the ring sleeps, with no completion pending. The kernel writes
     /// to buffers only inside `io_uring_enter` (`DEFER_TASKRUN`), so offered buffers can be released too.
-    pub(super) fn shrink_idle(&mut self, now: Instant) {
-        if self.offer <= OFFER_MIN || now - *self.checked_at.get_or_insert(now) < WINDOW_TIME {
+    #[inline]
+    pub(super) fn shrink_idle(&mut self, now: impl FnOnce() -> Instant) {
+        if self.offer <= OFFER_MIN {
+            return;
+        }
+        let now = now();
+        if now - *self.checked_at.get_or_insert(now) < WINDOW_TIME {
             return;
         }
         self.checked_at = Some(now);
@@ -378,7 +383,7 @@ mod tests {
         let start = Instant::now();
         for second in 0..8 {
             turn(&mut buffers, &mut offered, 1);
-            buffers.shrink_idle(start + Duration::from_secs(second));
+            buffers.shrink_idle(|| start + Duration::from_secs(second));
         }
         assert_eq!(buffers.offer, OFFER_MIN);
         let resident = buffers.resident.iter().filter(|&&resident| resident).count();

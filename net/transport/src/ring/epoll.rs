@@ -40,6 +40,8 @@ struct Stream {
     readable: bool,
     /// One of [`INTERRUPTIONS`] was reported, so the socket is read until `EAGAIN`.
     interrupted: bool,
+    /// The last read has filled a buffer, so the next one gets several.
+    is_bulky: bool,
     /// The stream is in [`Epoll::reads`] or [`Epoll::unfinished`].
     queued: bool,
     /// A send waits for room in the socket.
@@ -133,6 +135,14 @@ impl Epoll {
         is_truncated || has_io || !self.completions.is_empty() || self.failure.is_some()
     }
 
+    /// Carries out the sends, and looks for nothing else.
+    pub(super) fn submit(&mut self, sockets: &mut Sockets, out: &mut Vec<Completion>) {
+        while let Some(slot) = self.sends.pop_front() {
+            self.write(slot, sockets);
+        }
+        std::mem::swap(out, &mut self.completions);
+    }
+
     pub(super) fn collect(
         &mut self,
         sockets: &mut Sockets,
@@ -147,7 +157,9 @@ impl Epoll {
         }
         self.has_waited = false;
         let mut buffers_used = 0;
-        self.reads.append(&mut self.unfinished);
+        while let Some(slot) = self.unfinished.pop_front() {
+            self.reads.push_back(slot);
+        }
         for _ in 0..self.reads.len() {
             let slot = self.reads.pop_front().expect("counted above");
             let Some(socket) = sockets.occupant(slot) else { continue };
@@ -156,14 +168,16 @@ impl Epoll {
             self.queue_read(slot);
         }
         std::mem::swap(&mut self.reads, &mut self.unfinished);
-        out.append(&mut self.completions);
+        std::mem::swap(out, &mut self.completions);
         self.failure.take().map_or(Ok(()), Err)
     }
 
     pub(super) fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         // Rounded up: waking before the deadline would make the caller spin.
-        let millis =
-            timeout.map_or(-1, |timeout| timeout.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(i32::MAX));
+        let rounded = |timeout: Duration| {
+            timeout.as_secs().saturating_mul(1_000).saturating_add(timeout.subsec_nanos().div_ceil(1_000_000).into())
+        };
+        let millis = timeout.map_or(-1, |timeout| rounded(timeout).try_into().unwrap_or(i32::MAX));
         self.waits += 1;
         self.events.clear();
         // SAFETY: the vector has room for `EVENTS_MAX` events.
@@ -201,7 +215,8 @@ impl Epoll {
         let index = slot.index as usize;
         let mut total = 0;
         while self.streams[index].receiving && self.streams[index].readable && total <= self.turn_bytes {
-            let mut count = READ_BUFFERS_MAX.min(usize::from(buffers.available() - *buffers_used));
+            let wanted = if self.streams[index].is_bulky { READ_BUFFERS_MAX } else { 1 };
+            let mut count = wanted.min(usize::from(buffers.available() - *buffers_used));
             if count == 0 {
                 return self.end_recv(slot, -libc::ENOBUFS);
             }
@@ -226,7 +241,7 @@ impl Epoll {
                 return self.end_recv(slot, result);
             }
             let (bytes, buffer_bytes, more) = (result as usize, vector[0].iov_len, bytes_max.is_none());
-            self.streams[index].receiving = more;
+            (self.streams[index].receiving, self.streams[index].is_bulky) = (more, bytes >= buffer_bytes);
             for offset in (0..bytes).step_by(buffer_bytes) {
                 let (result, buffer) = (buffer_bytes.min(bytes - offset) as i32, buffers.offered_id(*buffers_used));
                 self.completions.push(Completion { op: Op::Recv(slot), result, more, buffer: Some(buffer) });

@@ -87,7 +87,18 @@ impl Kernel {
         }
     }
 
-    /// Carries out the queued requests and appends the completions to `out`. Does not wait.
+    /// As [`Self::collect`], but it need not look for input.
+    pub(super) fn submit(&mut self, sockets: &mut Sockets, out: &mut Vec<Completion>) -> io::Result<()> {
+        match self {
+            Self::Uring(uring) => uring.enter().map(|()| uring.reap(out)),
+            Self::Epoll(epoll) => {
+                epoll.submit(sockets, out);
+                Ok(())
+            }
+        }
+    }
+
+    /// Carries out the queued requests and puts the completions into `out`, which must be empty. Does not wait.
     pub(super) fn collect(
         &mut self,
         sockets: &mut Sockets,

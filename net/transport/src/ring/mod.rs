@@ -355,10 +355,13 @@ impl Ring {
     ///
     /// # Errors
     /// Only errors after which the ring is unusable.
+    #[inline]
     pub fn turn(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         self.turns += 1;
         self.buffers.publish();
-        self.rearm_starved();
+        if !self.starved.is_empty() {
+            self.rearm_starved();
+        }
         if !self.large_sends.is_empty() {
             self.submit_large_sends(events);
         }
@@ -366,14 +369,28 @@ impl Ring {
         self.finish_accepts(events)
     }
 
+    /// Submits the sends that are queued, and appends what has completed to `events`. Unlike [`Self::turn`], it makes
+    /// no system call only to look for input.
+    ///
+    /// # Errors
+    /// Only errors after which the ring is unusable.
+    pub fn submit(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+        self.kernel.submit(&mut self.sockets, &mut self.reaped)?;
+        self.complete_reaped(events);
+        self.finish_accepts(events)
+    }
+
     fn collect(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
-        let mut reaped = std::mem::take(&mut self.reaped);
-        self.kernel.collect(&mut self.sockets, &mut self.buffers, &mut reaped)?;
-        for completion in reaped.drain(..) {
-            self.complete(completion, events);
-        }
-        self.reaped = reaped;
+        self.kernel.collect(&mut self.sockets, &mut self.buffers, &mut self.reaped)?;
+        self.complete_reaped(events);
         Ok(())
+    }
+
+    fn complete_reaped(&mut self, events: &mut Vec<Event>) {
+        for at in 0..self.reaped.len() {
+            self.complete(self.reaped[at], events);
+        }
+        self.reaped.clear();
     }
 
     /// The bytes of an [`Event::Received`].

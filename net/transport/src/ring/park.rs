@@ -38,8 +38,8 @@ pub(super) struct Sleeper {
     backend: Backend,
     /// How long to poll for work before sleeping.
     spin: Duration,
-    /// When the shard last yielded to other tasks.
-    yielded_at: Instant,
+    /// Since when the shard has had work without yielding to other tasks.
+    busy_since: Option<Instant>,
 }
 
 impl Sleeper {
@@ -51,7 +51,7 @@ impl Sleeper {
         }
         // SAFETY: the descriptor is new and has no other owner.
         let eventfd = Arc::new(unsafe { OwnedFd::from_raw_fd(raw) });
-        Ok(Self { waker: Waker { eventfd }, backend, spin, yielded_at: Instant::now() })
+        Ok(Self { waker: Waker { eventfd }, backend, spin, busy_since: None })
     }
 
     /// Lets the executor's other tasks run until they wait. On epoll the shard is its thread's only task.
@@ -59,7 +59,7 @@ impl Sleeper {
         if self.backend == Backend::IoUring {
             glommio::executor().yield_task_queue_now().await;
         }
-        self.yielded_at = Instant::now();
+        self.busy_since = None;
     }
 }
 
@@ -71,39 +71,40 @@ impl Ring {
 
     /// Blocks the thread until a request completes, a [`Waker`] fires or `deadline` (relative to now) passes. May
     /// return early. If work is pending, it only yields to other tasks, once a millisecond. A caller that cancels this
-    /// future must run a turn before it parks again.
+    /// future must run a turn before it parks again. Returns false if work was pending, or the deadline was zero.
     ///
     /// # Errors
     /// Only errors after which the ring is unusable.
     ///
     /// # Panics
     /// On io_uring, outside a glommio executor.
-    pub async fn park(&mut self, deadline: Option<Duration>) -> io::Result<()> {
+    pub async fn park(&mut self, deadline: Option<Duration>) -> io::Result<bool> {
         self.buffers.publish();
         if self.has_work() || deadline.is_some_and(|delay| delay.is_zero()) {
-            if self.sleeper.yielded_at.elapsed() >= BUSY_SLICE {
+            let now = Instant::now();
+            if now - *self.sleeper.busy_since.get_or_insert(now) >= BUSY_SLICE {
                 self.sleeper.yield_now().await;
             }
-            return Ok(());
+            return Ok(false);
         }
         self.sleeper.yield_now().await;
-        if self.spin_for_work(deadline)? {
-            return Ok(());
+        if !self.sleeper.spin.is_zero() && self.spin_for_work(deadline)? {
+            return Ok(true);
         }
-        self.buffers.shrink_idle(self.sleeper.yielded_at);
+        self.buffers.shrink_idle(Instant::now);
         self.counters.sleeps += 1;
-        self.kernel.wait(deadline)
+        self.kernel.wait(deadline).map(|()| true)
     }
 
     /// Polls for work for the configured time. Returns true if there is work.
     fn spin_for_work(&mut self, deadline: Option<Duration>) -> io::Result<bool> {
         let spin = deadline.map_or(self.sleeper.spin, |delay| delay.min(self.sleeper.spin));
-        let start = self.sleeper.yielded_at;
+        let start = Instant::now();
         loop {
             if self.has_work() {
                 return Ok(true);
             }
-            if spin.is_zero() || start.elapsed() >= spin {
+            if start.elapsed() >= spin {
                 return Ok(false);
             }
             self.kernel.refresh()?;
@@ -118,6 +119,7 @@ impl Ring {
     }
 
     /// Whether a turn would find something to do.
+    #[inline]
     fn has_work(&mut self) -> bool {
         let starved = !self.starved.is_empty() && self.buffers.available() > 0;
         starved || !self.large_sends.is_empty() || self.kernel.has_work()

@@ -3,10 +3,10 @@
 use super::Group;
 use super::output::Needs;
 use crate::error::Violation;
+use crate::membership::Membership;
 use crate::message::{Body, Round};
 use crate::mutation::Mutation;
-use crate::types::{Entry, EntryKind, Index, LogId};
-use alloc::vec::Vec;
+use crate::types::{Entries, Entry, EntryKind, Index, LogId};
 use bifro_core::ids::NodeId;
 
 impl Group {
@@ -14,7 +14,7 @@ impl Group {
         &mut self,
         from: NodeId,
         prev: LogId,
-        entries: Vec<Entry>,
+        entries: Entries,
         commit: Index,
         round: Round,
     ) -> Result<(), Violation> {
@@ -76,7 +76,7 @@ impl Group {
             None => {}
         }
         if let EntryKind::Membership(membership) = &entry.kind {
-            self.members.push(entry.id.index, membership.clone());
+            self.members.push(entry.id.index, Membership::clone(membership));
             self.log.append(entry);
             self.note_members_changed();
         } else {

@@ -59,7 +59,7 @@ impl Group {
             leader.busy_at = now;
         }
         self.wake();
-        let id = self.append_own(EntryKind::Membership(members));
+        let id = self.append_own(EntryKind::Membership(members.into()));
         self.note_members_changed();
         id
     }

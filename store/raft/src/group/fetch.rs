@@ -4,7 +4,7 @@ use super::timers::Timer;
 use super::{Group, State};
 use crate::effect::{Effect, FetchId};
 use crate::error::FetchError;
-use crate::types::Entry;
+use crate::types::{Entries, Entry};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
@@ -32,7 +32,7 @@ impl Group {
             assert!(entries.iter().all(ours), "old entries are those of this log");
         }
         match (purpose, result) {
-            (FetchFor::Apply, Ok(entries)) => self.hand_out(entries),
+            (FetchFor::Apply, Ok(entries)) => self.hand_out(entries.into()),
             (FetchFor::Apply, Err(_)) => self.timers.set(Timer::FetchRetry, self.now + self.config.heartbeat),
             (FetchFor::Peer(node), result) => self.send_fetched(node, fetch, result),
         }
@@ -60,7 +60,7 @@ impl Group {
     }
 
     /// Hands out entries if they are next in order. A snapshot may have superseded fetched ones.
-    fn hand_out(&mut self, entries: Vec<Entry>) {
+    fn hand_out(&mut self, entries: Entries) {
         let next = self.log.handed_out().next();
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         if first.id.index == next && last.id.index <= self.log.appliable() && self.installing.is_none() {
@@ -77,7 +77,7 @@ impl Group {
         match result {
             Ok(entries) => {
                 if entries.first().is_some_and(|first| first.id.index == peer.next) {
-                    self.send_entries(node, entries);
+                    self.send_entries(node, entries.into());
                 }
             }
             Err(FetchError::Compacted) => peer.need_snapshot(None),

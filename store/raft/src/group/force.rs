@@ -37,7 +37,7 @@ impl Group {
         }
         self.enter_term(Term(self.term().max(newest).0 + TERMS_SKIPPED));
         self.hard_state.vote = Some(node);
-        let id = self.append_own(EntryKind::Membership(Membership::single(node)));
+        let id = self.append_own(EntryKind::Membership(Membership::single(node).into()));
         // The replica wins once its own vote is durable. The vote is written together with the entry.
         self.state = State::Candidate { votes: LiteMap::new() };
         self.arm_election();

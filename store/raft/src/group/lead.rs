@@ -5,15 +5,13 @@ use super::progress::Progress;
 use super::timers::Timer;
 use super::{Group, State};
 use crate::error::ProposeError;
+use crate::membership::Membership;
 use crate::mutation::Mutation;
 use crate::types::{EntryKind, Index, LogId};
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
-use bytes::Bytes;
-
-use crate::membership::Membership;
 
 impl Group {
     /// Appends an entry to the log. [`crate::Effect::Apply`] shows the outcome: if the entry applied at this index has
@@ -21,7 +19,7 @@ impl Group {
     ///
     /// # Errors
     /// If the proposal is refused.
-    pub fn propose(&mut self, now: Instant, data: Bytes) -> Result<LogId, ProposeError> {
+    pub fn propose(&mut self, now: Instant, data: &[u8]) -> Result<LogId, ProposeError> {
         self.advance(now);
         let State::Leader(leader) = &mut self.state else {
             return Err(ProposeError::NotLeader { leader: self.leader });
@@ -40,7 +38,7 @@ impl Group {
         }
         leader.busy_at = self.now;
         self.wake();
-        Ok(self.append_own(EntryKind::Data(data)))
+        Ok(self.append_own(EntryKind::Data(data.into())))
     }
 
     /// Becomes the leader after a quorum has voted durably.

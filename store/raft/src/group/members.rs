@@ -11,12 +11,22 @@ use bifro_core::ids::NodeId;
 pub(super) struct MemberHistory {
     committed: (Index, Membership),
     later: VecDeque<(Index, Membership)>,
+    /// The replica that has this history.
+    node: NodeId,
+    /// It is a voter of the effective membership. Every turn asks, and the lists lie in other cache lines.
+    is_voter: bool,
 }
 
 impl MemberHistory {
     /// Members as of a checkpoint or a snapshot.
-    pub(super) fn new(meta: &SnapshotMeta) -> Self {
-        Self { committed: (meta.last.index, meta.membership.clone()), later: VecDeque::new() }
+    pub(super) fn new(node: NodeId, meta: &SnapshotMeta) -> Self {
+        let committed = (meta.last.index, meta.membership.clone());
+        Self { committed, later: VecDeque::new(), node, is_voter: meta.membership.is_voter(node) }
+    }
+
+    /// Whether the replica is a voter of the effective membership.
+    pub(super) const fn is_voter(&self) -> bool {
+        self.is_voter
     }
 
     /// The effective membership.
@@ -24,15 +34,12 @@ impl MemberHistory {
         self.later.back().map_or(&self.committed.1, |(_, members)| members)
     }
 
-    /// Whether the node is a voter, or was one before an uncommitted change. That change may be only in its own log, so
-    /// that no other node can win its vote and the election. So it campaigns until its removal is committed
+    /// Whether the replica is a voter, or was one before an uncommitted change. That change may be only in its own log,
+    /// so that no other node can win its vote and the election. So it campaigns until its removal is committed
     /// (dissertation, 4.2.2).
-    pub(super) fn may_campaign(&self, node: NodeId) -> bool {
-        let mut newest = self.later.iter().rev();
-        let (last, before) = (newest.next(), newest.next());
-        let Some((_, last)) = last else { return self.committed.1.is_voter(node) };
-        let before = before.map_or(&self.committed.1, |(_, members)| members);
-        last.is_voter(node) || before.is_voter(node)
+    pub(super) fn may_campaign(&self) -> bool {
+        let before = || self.later.iter().rev().nth(1).map_or(&self.committed.1, |(_, members)| members);
+        self.is_voter || before().is_voter(self.node)
     }
 
     /// The index of the entry that set the effective membership.
@@ -43,6 +50,7 @@ impl MemberHistory {
     /// Adds the members of a new entry.
     pub(super) fn push(&mut self, index: Index, members: Membership) {
         assert!(index > self.since(), "entries are added at the end");
+        self.is_voter = members.is_voter(self.node);
         self.later.push_back((index, members));
     }
 
@@ -50,6 +58,7 @@ impl MemberHistory {
     pub(super) fn truncate_from(&mut self, index: Index) -> bool {
         let before = self.later.len();
         self.later.retain(|(at, _)| *at < index);
+        self.is_voter = self.current().is_voter(self.node);
         self.later.len() != before
     }
 

@@ -25,6 +25,7 @@ mod progress;
 mod quiet;
 mod replicate;
 mod snapshot;
+mod sparing;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -150,7 +151,7 @@ impl Group {
         now: Instant,
     ) -> Result<Self, RestoreError> {
         config.validate();
-        let (log, members) = restore(&config, &restored, entries)?;
+        let (log, members) = restore(&config, identity.node, &restored, entries)?;
         if log.last().term > restored.hard_state.term {
             return Err(RestoreError::TermForgotten { last: log.last() });
         }
@@ -199,9 +200,10 @@ impl Group {
     }
 
     /// The current role.
-    pub fn role(&self) -> Role {
+    #[inline]
+    pub const fn role(&self) -> Role {
         match self.state {
-            State::Follower if !self.is_voter() => Role::Learner,
+            State::Follower if !self.members.is_voter() => Role::Learner,
             State::Follower => Role::Follower,
             State::PreCandidate { .. } => Role::PreCandidate,
             State::Candidate { .. } => Role::Candidate,
@@ -220,6 +222,7 @@ impl Group {
     }
 
     /// The effective membership: the latest one in the log, committed or not.
+    #[inline]
     pub fn membership(&self) -> &Membership {
         self.members.current()
     }
@@ -273,6 +276,7 @@ impl Group {
     }
 
     /// Bytes of entries in memory.
+    #[inline]
     pub fn tail_bytes(&self) -> usize {
         self.log.tail_bytes()
     }
@@ -402,15 +406,21 @@ impl Group {
     pub fn handle_applied(&mut self, now: Instant, index: Index) {
         self.advance(now);
         self.log.mark_applied(index);
+        self.evict();
+    }
+
+    /// Whether committed entries wait to be handed out.
+    pub(crate) fn has_appliable(&self) -> bool {
+        self.log.handed_out() < self.log.appliable()
     }
 
     /// Discards the entries up to `to`, which must be in the state machine's durable checkpoint. The host's log may
-    /// then drop them. Peers that still need them get a snapshot.
+    /// then drop them. Peers that still need them get a snapshot, but what a peer is spared stays.
     ///
     /// # Panics
     /// If they are not applied.
     pub fn compact(&mut self, to: Index) {
-        self.log.compact(to);
+        self.log.compact(self.sent_to_spared().map_or(to, |sent| sent.min(to)));
     }
 
     /// Advances the group's time, which never goes back.
@@ -418,14 +428,10 @@ impl Group {
         self.now = self.now.max(now);
     }
 
-    fn is_voter(&self) -> bool {
-        self.members.current().is_voter(self.identity.node)
-    }
-
     /// Whether the replica may become a candidate. A rejoining replica replays the log and may find itself an earlier
     /// voter, even the only one. So memberships are ignored until its log reaches its removal.
     fn may_campaign(&self) -> bool {
-        self.log.last() >= self.hard_state.removed && self.members.may_campaign(self.identity.node)
+        self.log.last() >= self.hard_state.removed && self.members.may_campaign()
     }
 
     /// Whether the replica runs an election timer, as voters and learners do.
@@ -444,7 +450,7 @@ impl Group {
     fn append_own(&mut self, kind: EntryKind) -> LogId {
         let id = LogId { term: self.term(), index: self.log.last().index.next() };
         if let EntryKind::Membership(membership) = &kind {
-            self.members.push(id.index, membership.clone());
+            self.members.push(id.index, Membership::clone(membership));
         }
         self.log.append(Entry { id, kind });
         id
@@ -462,6 +468,7 @@ impl Group {
 /// Rebuilds the log and the membership history from the stored state.
 fn restore(
     config: &Config,
+    node: NodeId,
     restored: &Restored,
     entries: impl IntoIterator<Item = Entry>,
 ) -> Result<(Log, MemberHistory), RestoreError> {
@@ -470,7 +477,7 @@ fn restore(
         return Err(RestoreError::BeginsAfterCheckpoint { log_start: restored.log_start });
     }
     let mut log = Log::new(restored.log_start);
-    let mut members = MemberHistory::new(checkpoint);
+    let mut members = MemberHistory::new(node, checkpoint);
     for entry in entries {
         if entry.id.index != log.last().index.next() || entry.id.term < log.last().term {
             return Err(RestoreError::Gap { before: entry.id });
@@ -479,7 +486,7 @@ fn restore(
         if let EntryKind::Membership(membership) = &entry.kind
             && index > checkpoint.last.index
         {
-            members.push(index, membership.clone());
+            members.push(index, Membership::clone(membership));
         }
         log.restore(entry);
         log.mark_restored_applied(index.min(checkpoint.last.index));
@@ -488,7 +495,7 @@ fn restore(
     if log.term_at(checkpoint.last.index) != Some(checkpoint.last.term) {
         // The crash came between the installation of a snapshot and the log's restart.
         log.restart(checkpoint.last);
-        members = MemberHistory::new(checkpoint);
+        members = MemberHistory::new(node, checkpoint);
     }
     Ok((log, members))
 }

@@ -5,8 +5,8 @@ use super::{Group, State};
 use crate::effect::{Effect, LogWrite};
 use crate::limits::SPARE_TAIL_BYTES;
 use crate::message::{Body, Message};
+use crate::partners::Partners;
 use crate::types::WriteId;
-use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
@@ -39,20 +39,30 @@ impl Group {
         self.outgoing.push(Outgoing { to, message: Message { term: self.term(), body }, needs });
     }
 
-    /// Ends the turn and appends its effects to `out`, in order. Appends nothing if there was no input since the last
+    /// Ends the turn and passes its effects to `out`, in order. There are none if there was no input since the last
     /// call.
-    pub fn poll_effects(&mut self, now: Instant, out: &mut Vec<Effect>) {
+    pub(crate) fn poll_effects(&mut self, now: Instant, partners: &mut Partners, out: &mut impl FnMut(Effect)) {
         self.advance(now);
-        self.replicate();
+        if matches!(self.state, State::Leader(_)) {
+            self.choose_spared(partners);
+            self.replicate();
+            self.report_appends(partners);
+        }
         self.announce_role(out);
         self.write(out);
         self.hand_out_appliable();
-        out.append(&mut self.events);
+        if !self.events.is_empty() {
+            self.events.drain(..).for_each(out);
+        }
         self.evict();
     }
 
     /// Only peers need applied entries. A follower does not know which.
-    fn evict(&mut self) {
+    pub(super) fn evict(&mut self) {
+        if self.log.tail_bytes() <= SPARE_TAIL_BYTES.min(self.config.tail_bytes_max) && self.members.current().len() > 1
+        {
+            return;
+        }
         let last = self.log.last().index;
         let (replicated, spare_bytes) = match &self.state {
             State::Leader(leader) => match leader.peers.values().map(|peer| peer.matched).min() {
@@ -64,17 +74,17 @@ impl Group {
         self.log.evict(&self.config, replicated, spare_bytes);
     }
 
-    fn announce_role(&mut self, out: &mut Vec<Effect>) {
+    fn announce_role(&mut self, out: &mut impl FnMut(Effect)) {
         let current = (self.role(), self.term(), self.leader);
         if self.announced != current {
             self.announced = current;
             let (role, term, leader) = current;
-            out.push(Effect::RoleChanged { role, term, leader });
+            out(Effect::RoleChanged { role, term, leader });
         }
     }
 
     /// Emits the turn's write, then the messages with their durability conditions.
-    fn write(&mut self, out: &mut Vec<Effect>) {
+    fn write(&mut self, out: &mut impl FnMut(Effect)) {
         if self.hard_state_changed || self.log.has_unwritten() {
             let write = WriteId(self.last_write.0 + 1);
             self.last_write = write;
@@ -84,7 +94,10 @@ impl Group {
             }
             let log: LogWrite = self.log.take_unwritten();
             self.writes.push_back(PendingWrite { write, last: self.log.last().index });
-            out.push(Effect::Persist { write, hard_state, log });
+            out(Effect::Persist { write, hard_state, log });
+        }
+        if self.outgoing.is_empty() {
+            return;
         }
         let unless_durable = |write: WriteId| if write <= self.durable_write { WriteId::NONE } else { write };
         for Outgoing { to, message, needs } in self.outgoing.drain(..) {
@@ -93,7 +106,7 @@ impl Group {
                 Needs::HardState => unless_durable(self.hard_state_write),
                 Needs::Log => unless_durable(self.last_write),
             };
-            out.push(Effect::Send { to, message, after });
+            out(Effect::Send { to, message, after });
         }
     }
 }

@@ -47,6 +47,16 @@ pub(super) struct CatchUp {
     pub(super) is_ending: bool,
 }
 
+/// Whether entries are [withheld](crate::partners) from a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sparing {
+    No,
+    /// From its next entry up to this one.
+    Through(Index),
+    /// They leave at the end of the turn.
+    Released,
+}
+
 /// The replication state of one peer.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
@@ -76,6 +86,7 @@ pub(super) struct Progress {
     /// Rejections from before this round are stale.
     pub(super) probe_round: Round,
     pub(super) catch_up: Option<CatchUp>,
+    pub(super) sparing: Sparing,
     /// See [`super::Group::awaits`].
     pub(super) is_awaited: bool,
     /// Since when the appends in flight have waited without any progress.
@@ -101,6 +112,7 @@ impl Progress {
             is_probe_repeated: false,
             probe_round: Round(0),
             catch_up: None,
+            sparing: Sparing::No,
             is_awaited: false,
             waits_since: now,
             inflight: Inflight::default(),
@@ -130,6 +142,11 @@ impl Progress {
         self.is_probe_repeated = false;
         self.fetching = None;
         self.catch_up = None;
+        self.sparing = Sparing::No;
+    }
+
+    pub(super) const fn is_spared(&self) -> bool {
+        matches!(self.sparing, Sparing::Through(_))
     }
 
     pub(super) const fn is_behind(&self) -> bool {
@@ -152,7 +169,7 @@ impl Progress {
 
     /// Whether appends are in flight, and none has been acknowledged for this long.
     pub(super) fn has_waited(&self, now: Instant, time: Duration) -> bool {
-        self.has_inflight() && now.since(self.waits_since) >= time
+        self.has_inflight() && self.waits_since + time <= now
     }
 
     /// Whether the peer takes new entries as they come, and none has waited for `patience`.

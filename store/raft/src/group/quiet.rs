@@ -47,7 +47,9 @@ impl Group {
     /// Whether all peers are up to date and the group has been idle for long enough.
     pub(super) fn may_quiesce(&self) -> bool {
         let (State::Leader(leader), Some(after)) = (&self.state, self.config.quiesce_after) else { return false };
-        let idle = leader.beat && self.now.since(leader.busy_at) >= after;
+        if !leader.beat || self.now.since(leader.busy_at) < after {
+            return false;
+        }
         let last = self.log.last().index;
         let done = self.log.applied() == last && self.log.durable() == last && !self.members.current().is_joint();
         let waiting = leader.transfer.is_some() || leader.peers.is_empty();
@@ -55,7 +57,7 @@ impl Group {
         let caught_up = leader.peers.values().all(|peer| {
             !peer.is_down && peer.knows_committed(last) && self.now.since(peer.last_contact) <= silence_max
         });
-        idle && done && !waiting && caught_up
+        done && !waiting && caught_up
     }
 
     /// Quiesces the replica and stops its timers.

@@ -11,7 +11,7 @@ use crate::error::Violation;
 use crate::log::Log;
 use crate::message::{Body, Message, Round};
 use crate::mutation::Mutation;
-use crate::types::{Entry, Index, LogId, Term};
+use crate::types::{Entries, Entry, Index, LogId, Term};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
@@ -34,7 +34,7 @@ pub(super) struct Sender<'a> {
 }
 
 impl Group {
-    /// Sends each peer its missing entries, as far as flow control allows.
+    /// Sends each peer its missing entries, unless it is spared, and as far as flow control allows.
     pub(super) fn replicate(&mut self) {
         if self.quiet || !matches!(self.state, State::Leader(_)) {
             return;
@@ -48,7 +48,7 @@ impl Group {
             sender.round = leader.round;
         }
         for (to, peer) in &mut leader.peers {
-            if !quiesces {
+            if !quiesces && !sender.has_nothing_for(peer) {
                 sender.replicate_to(*to, peer);
             }
             if sends_heartbeats {
@@ -83,7 +83,7 @@ impl Group {
     }
 
     /// Sends entries that were fetched for a peer.
-    pub(super) fn send_entries(&mut self, to: NodeId, entries: Vec<Entry>) {
+    pub(super) fn send_entries(&mut self, to: NodeId, entries: Entries) {
         let Some((mut sender, leader)) = self.sender() else { return };
         let Some(peer) = leader.peers.get_mut(&to).filter(|peer| peer.mode == Mode::Stream) else { return };
         sender.append(to, peer, entries);
@@ -171,6 +171,13 @@ impl Sender<'_> {
         self.events.push(Effect::Behind { peer: node });
     }
 
+    /// Whether a peer streams, and needs nothing in this turn. That is so for most peers in most turns.
+    fn has_nothing_for(&self, peer: &Progress) -> bool {
+        let is_served = peer.is_spared() || peer.next > self.log.last().index;
+        let is_informed = !peer.in_doubt && peer.commit_sent >= self.members_since;
+        is_served && is_informed && peer.mode == Mode::Stream && peer.catch_up.is_none()
+    }
+
     /// Sends a peer what its mode allows.
     fn replicate_to(&mut self, to: NodeId, peer: &mut Progress) {
         if peer.mode == Mode::Stream {
@@ -224,6 +231,7 @@ impl Sender<'_> {
         let mut sent_nothing = true;
         while peer.next <= last
             && peer.catch_up.is_none()
+            && !peer.is_spared()
             && !peer.is_full(self.config.inflight_messages_max, self.config.inflight_bytes_max)
             && let Some(entries) = self.log.slice(peer.next, last, self.config.message_bytes_max)
         {
@@ -236,7 +244,7 @@ impl Sender<'_> {
         if sent_nothing && (has_new_members || peer.in_doubt) {
             peer.in_doubt = false;
             peer.commit_sent = self.log.committed();
-            self.send_append(to, prev, Vec::new());
+            self.send_append(to, prev, Entries::new());
         }
     }
 
@@ -246,7 +254,7 @@ impl Sender<'_> {
         self.log.term_at(index).map(|term| LogId { term, index })
     }
 
-    fn append(&mut self, to: NodeId, peer: &mut Progress, entries: Vec<Entry>) {
+    fn append(&mut self, to: NodeId, peer: &mut Progress, entries: Entries) {
         let (Some(prev), Some(last)) = (self.prev(peer), entries.last().map(|entry| entry.id.index)) else { return };
         peer.note_sent(self.now, last, entries.iter().map(Entry::cost).sum());
         peer.catch_up = peer.catch_up.map(|catch_up| CatchUp { is_ending: self.is_near(peer), ..catch_up });
@@ -254,7 +262,7 @@ impl Sender<'_> {
         self.send_append(to, prev, entries);
     }
 
-    fn send_append(&mut self, to: NodeId, prev: LogId, entries: Vec<Entry>) {
+    fn send_append(&mut self, to: NodeId, prev: LogId, entries: Entries) {
         let commit = self.log.committed();
         self.send(to, Body::Append { prev, entries, commit, round: self.round });
     }

@@ -94,7 +94,7 @@ impl Group {
         } else {
             self.log.restart(last);
             self.limit_pending_writes(last.index);
-            self.members = MemberHistory::new(meta);
+            self.members = MemberHistory::new(self.identity.node, meta);
             self.note_members_changed();
         }
         if let Some(leader) = self.leader.filter(|leader| *leader != self.identity.node) {

@@ -4,7 +4,7 @@
 //! leadership have a *grace*: a last part that starts only when the replica notices that the rest is over. However late
 //! that is, the host has that long to send and to read.
 
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
 use core::time::Duration;
 
 /// What a deadline is for.
@@ -78,6 +78,6 @@ impl Timers {
 
     /// The earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.deadlines.iter().flatten().min().copied()
+        self.deadlines.into_iter().fold(None, earlier)
     }
 }

@@ -5,6 +5,7 @@
 //! unknown.
 
 use super::output::Needs;
+use super::timers::Timer;
 use super::{Group, State};
 use crate::message::Body;
 use crate::mutation::Mutation;
@@ -28,6 +29,19 @@ impl Group {
             self.state = State::Follower;
         }
         self.send(from, Body::PreVoteReply { asked_in: term, granted: !refused });
+        if term == self.term() && last < self.log.last() && self.members.current().is_voter(from) {
+            self.hasten_election();
+        }
+    }
+
+    /// Another voter has missed the leader, but lacks entries, as a spared follower does. So this replica campaigns as
+    /// soon as its promise to the leader allows. A message from the leader undoes that.
+    fn hasten_election(&mut self) {
+        let (State::Follower, Some(_), Some(contact)) = (&self.state, self.leader, self.last_contact) else { return };
+        let at = self.now.max(contact + self.config.election_timeout);
+        if self.timers.is_set(Timer::Election) {
+            self.arm_election_in(at.since(self.now));
+        }
     }
 
     pub(super) fn handle_vote(&mut self, from: NodeId, term: Term, last: LogId, transfer: bool) {

@@ -15,8 +15,7 @@ mod tests;
 
 use crate::config::Config;
 use crate::effect::LogWrite;
-use crate::types::{Entry, Index, LogId, Term};
-use alloc::vec::Vec;
+use crate::types::{Entries, Entry, Index, LogId, Term};
 use tail::Tail;
 use terms::TermRuns;
 
@@ -92,7 +91,9 @@ impl Log {
 
     /// The entry's term; `None` if it is before `start` or past the end.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
-        if index == self.start.index {
+        if index == self.last.index {
+            Some(self.last.term)
+        } else if index == self.start.index {
             Some(self.start.term)
         } else if index < self.start.index || index > self.last.index {
             None
@@ -113,7 +114,9 @@ impl Log {
     pub(crate) fn append(&mut self, entry: Entry) {
         assert!(entry.id.index == self.last.index.next(), "entries have no gaps");
         assert!(entry.id.term >= self.last.term, "terms never fall along the log");
-        self.terms.push(entry.id);
+        if entry.id.term != self.last.term || self.last == self.start {
+            self.terms.push(entry.id);
+        }
         self.last = entry.id;
         self.tail.push(entry);
     }
@@ -207,7 +210,7 @@ impl Log {
     }
 
     /// Entries from `first` to `last` from memory; `None` if they must be fetched.
-    pub(crate) fn slice(&self, first: Index, last: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub(crate) fn slice(&self, first: Index, last: Index, bytes_max: usize) -> Option<Entries> {
         self.tail.slice(first, last, bytes_max)
     }
 
@@ -243,6 +246,11 @@ impl Log {
     /// The cost of the entries that are not durable.
     pub(crate) fn undurable_bytes(&self) -> usize {
         self.tail.cost_after(self.durable)
+    }
+
+    /// The cost of the entries in memory after `index`.
+    pub(crate) fn cost_after(&self, index: Index) -> usize {
+        self.tail.cost_after(index)
     }
 
     /// Entries that are not applied.
@@ -296,7 +304,10 @@ impl Log {
         assert!(self.committed <= self.last.index, "nothing is committed that is not here");
         assert!(self.durable <= self.written, "nothing is durable that was not written");
         assert!(self.written <= self.last.index, "nothing was written that is not here");
-        assert!(self.term_at(self.last.index) == Some(self.last.term), "the last entry has its term");
+        assert!(
+            self.last == self.start || self.terms.term_at(self.last.index) == Some(self.last.term),
+            "the last entry has its term"
+        );
         let in_order = |pair: &[LogId]| pair[0].index < pair[1].index && pair[0].term < pair[1].term;
         assert!(self.terms.firsts().windows(2).all(in_order), "terms never fall along the log");
         if let Some(first) = self.tail.first() {

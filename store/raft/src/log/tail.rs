@@ -1,8 +1,7 @@
 //! The newest entries, in memory.
 
-use crate::types::{Entry, Index};
+use crate::types::{Entries, Entry, Index};
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
 /// A contiguous suffix of the log. Gives the cost of any part in constant time.
 #[derive(Clone, Debug, Default)]
@@ -10,6 +9,8 @@ pub(super) struct Tail {
     entries: VecDeque<Kept>,
     /// Cost of every entry that was ever dropped from the front.
     dropped: u64,
+    /// The same with the entries that are here.
+    total: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -32,14 +33,15 @@ impl Tail {
 
     /// Adds the entry that follows.
     pub(super) fn push(&mut self, entry: Entry) {
-        let before = self.entries.back().map_or(self.dropped, |kept| kept.total);
-        self.entries.push_back(Kept { total: before + entry.cost() as u64, entry });
+        self.total += entry.cost() as u64;
+        self.entries.push_back(Kept { total: self.total, entry });
     }
 
     /// Removes every entry from `index` on.
     pub(super) fn truncate_from(&mut self, index: Index) {
         let keep = self.position(index).unwrap_or(0);
         self.entries.truncate(keep);
+        self.total = self.entries.back().map_or(self.dropped, |kept| kept.total);
     }
 
     /// Removes the first entry.
@@ -51,8 +53,7 @@ impl Tail {
 
     /// Cost of all entries here.
     pub(super) fn cost(&self) -> usize {
-        let total = self.entries.back().map_or(self.dropped, |kept| kept.total);
-        usize::try_from(total - self.dropped).expect("the entries are in memory")
+        usize::try_from(self.total - self.dropped).expect("the entries are in memory")
     }
 
     /// The cost of the entries after `index`.
@@ -61,21 +62,23 @@ impl Tail {
         if index < first {
             return self.cost();
         }
-        let total = self.entries.back().map_or(self.dropped, |kept| kept.total);
-        let before = self.position(index).and_then(|at| self.entries.get(at)).map_or(total, |kept| kept.total);
-        usize::try_from(total - before).expect("the entries are in memory")
+        let before = self.position(index).and_then(|at| self.entries.get(at)).map_or(self.total, |kept| kept.total);
+        usize::try_from(self.total - before).expect("the entries are in memory")
     }
 
     /// The entries from `first` to `last`, as many as cost no more than `bytes_max`, but at least one. `None` if
     /// `first` is not here.
-    pub(super) fn slice(&self, first: Index, last: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub(super) fn slice(&self, first: Index, last: Index, bytes_max: usize) -> Option<Entries> {
         let from = self.position(first)?;
         let to = usize::try_from(last.0 + 1 - first.0).expect("the entries are in memory").saturating_add(from);
         let to = to.min(self.entries.len());
+        if to <= from + 1 {
+            return self.entries.get(from).filter(|_| from < to).map(|kept| Entries::inline([kept.entry.clone()]));
+        }
         let before = from.checked_sub(1).map_or(self.dropped, |at| self.entries[at].total);
         let fits = |kept: &&Kept| kept.total - before <= bytes_max as u64;
         let count = self.entries.range(from..to).take_while(fits).count().max(1);
-        (from < to).then(|| self.entries.range(from..from + count).map(|kept| kept.entry.clone()).collect())
+        Some(self.entries.range(from..from + count).map(|kept| kept.entry.clone()).collect())
     }
 
     /// Where an entry is; `None` before the first one. May be beyond the end.
@@ -90,10 +93,10 @@ mod tests {
     use super::*;
     use crate::limits::ENTRY_OVERHEAD_BYTES;
     use crate::types::{EntryKind, LogId};
-    use bytes::Bytes;
+    use alloc::vec::Vec;
 
     fn entry(index: u64, bytes: usize) -> Entry {
-        Entry { id: LogId::new(1, index), kind: EntryKind::Data(Bytes::from(alloc::vec![0; bytes])) }
+        Entry { id: LogId::new(1, index), kind: EntryKind::Data(alloc::vec![0; bytes].into()) }
     }
 
     fn tail() -> Tail {
@@ -102,7 +105,7 @@ mod tests {
         tail
     }
 
-    fn indexes(entries: Option<Vec<Entry>>) -> Option<Vec<u64>> {
+    fn indexes(entries: Option<Entries>) -> Option<Vec<u64>> {
         entries.map(|entries| entries.iter().map(|entry| entry.id.index.0).collect())
     }
 

@@ -4,7 +4,6 @@ use super::Log;
 use crate::config::Config;
 use crate::types::{Entry, EntryKind, Index, LogId};
 use alloc::vec::Vec;
-use bytes::Bytes;
 use proptest::prelude::*;
 
 /// Something that can be done to a log, with numbers that are made to fit.
@@ -56,7 +55,7 @@ fn carry_out(step: Step, log: &mut Log, model: &mut Model) {
     match step {
         Step::Append { term_grows, bytes } => {
             let id = LogId::new(model.term(model.last()) + term_grows, model.last() + 1);
-            let entry = Entry { id, kind: EntryKind::Data(Bytes::from(alloc::vec![7; bytes])) };
+            let entry = Entry { id, kind: EntryKind::Data(alloc::vec![7; bytes].into()) };
             model.entries.push(entry.clone());
             log.append(entry);
         }

@@ -3,6 +3,8 @@
 
 mod outbox;
 #[cfg(test)]
+mod sparing_tests;
+#[cfg(test)]
 mod tests;
 
 pub use outbox::HeldMessages;
@@ -11,12 +13,13 @@ use crate::effect::Effect;
 use crate::error::Violation;
 use crate::group::Group;
 use crate::message::Message;
+use crate::partners::{Fate, Partners};
 use crate::types::{Index, WriteId};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::range_map::RangeMap;
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
 use core::time::Duration;
 use litemap::LiteMap;
 
@@ -36,8 +39,8 @@ pub struct Multi {
     deadlines: BTreeSet<(Instant, RangeId)>,
     /// Groups with inputs since the last turn ended.
     touched: Vec<RangeId>,
+    partners: Partners,
     outbox: HeldMessages,
-    scratch: Vec<Effect>,
 }
 
 #[derive(Debug)]
@@ -102,6 +105,7 @@ impl Multi {
     }
 
     /// The replica of a group.
+    #[inline]
     pub fn group(&self, range: RangeId) -> Option<&Group> {
         self.groups.get(&range).map(|member| &member.group)
     }
@@ -112,12 +116,19 @@ impl Multi {
     }
 
     /// Borrows a replica for input, and includes it in the next [`Multi::poll_effects`]. `None` if there is none.
+    #[inline]
     pub fn input(&mut self, range: RangeId) -> Option<&mut Group> {
         Some(self.groups.get_mut(&range)?.touch(&mut self.touched))
     }
 
     /// Handles a batch from a peer. Appends undeliverable messages to `refused`.
-    pub fn handle_batch(&mut self, now: Instant, from: NodeId, batch: Batch, refused: &mut Vec<Undelivered>) {
+    pub fn handle_batch(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        batch: impl IntoIterator<Item = (RangeId, Message)>,
+        refused: &mut Vec<Undelivered>,
+    ) {
         for (range, message) in batch {
             match self.input(range) {
                 None => refused.push(Undelivered::NoReplica { range, message }),
@@ -128,6 +139,8 @@ impl Multi {
                 }
             }
         }
+        let fate = |range, last| self.groups.get(&range).map_or(Fate::Void, |member| member.group.fate(from, last));
+        self.partners.note_answers(now, from, fate);
     }
 
     /// A group's write has been synced. Unknown groups are ignored: they were removed meanwhile.
@@ -136,6 +149,21 @@ impl Multi {
             group.handle_durable(now, write);
             self.outbox.handle_durable(range, write);
         }
+    }
+
+    /// As [`Group::handle_applied`], but the group needs no turn unless it has more entries to hand out.
+    pub fn handle_applied(&mut self, now: Instant, range: RangeId, index: Index) {
+        let Some(member) = self.groups.get_mut(&range) else { return };
+        member.group.handle_applied(now, index);
+        if member.group.has_appliable() {
+            member.touch(&mut self.touched);
+        }
+    }
+
+    /// Whether [`Multi::poll_effects`] and [`Multi::take_messages`] would find nothing.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.touched.is_empty() && !self.partners.has_released() && !self.outbox.has_ready()
     }
 
     /// Reports that the log refused a group's entries from `first` on: see [`Group::handle_refused`]. Call it before
@@ -158,10 +186,17 @@ impl Multi {
             }
             member.group.handle_node_down(now, node);
         }
+        self.partners.remove(node);
+    }
+
+    /// The node is about to stop. From now on, every follower gets every entry at once.
+    pub fn stop_sparing(&mut self) {
+        self.partners.stop();
     }
 
     /// Runs the timers that are due: see [`Multi::next_timeout`].
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.partners.handle_timeout(now);
         while let Some(&(deadline, range)) = self.deadlines.first()
             && deadline <= now
         {
@@ -173,24 +208,34 @@ impl Multi {
         }
     }
 
-    /// When [`Multi::handle_timeout`] is due. Changes only when a turn ends.
+    /// When [`Multi::handle_timeout`] is due. Valid when a turn has ended.
+    #[inline]
     pub fn next_timeout(&self) -> Option<Instant> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        earlier(self.deadlines.first().map(|(deadline, _)| *deadline), self.partners.next_timeout())
     }
 
     /// Ends the turn of every group that had input. Appends the effects to `out` in order, except messages, which are
     /// batched.
     pub fn poll_effects(&mut self, now: Instant, out: &mut Vec<(RangeId, Effect)>) {
+        loop {
+            while let Some((range, peer)) = self.partners.pop_released() {
+                self.input(range).into_iter().for_each(|group| group.release(peer));
+            }
+            if self.touched.is_empty() {
+                return;
+            }
+            self.poll_touched(now, out);
+        }
+    }
+
+    fn poll_touched(&mut self, now: Instant, out: &mut Vec<(RangeId, Effect)>) {
         for range in self.touched.drain(..) {
             let Some(member) = self.groups.get_mut(&range) else { continue };
             member.is_touched = false;
-            member.group.poll_effects(now, &mut self.scratch);
-            for effect in self.scratch.drain(..) {
-                match effect {
-                    Effect::Send { to, message, after } => self.outbox.push(range, to, message, after),
-                    effect => out.push((range, effect)),
-                }
-            }
+            member.group.poll_effects(now, &mut self.partners, &mut |effect| match effect {
+                Effect::Send { to, message, after } => self.outbox.push(range, to, message, after),
+                effect => out.push((range, effect)),
+            });
             let deadline = member.group.next_timeout();
             let may_stay =
                 member.deadline.zip(deadline).is_some_and(|(old, new)| now + DEADLINE_NEAR < old && old < new);
@@ -198,13 +243,16 @@ impl Multi {
                 if let Some(before) = member.deadline {
                     self.deadlines.remove(&(before, range));
                 }
-                self.deadlines.extend(deadline.map(|deadline| (deadline, range)));
+                if let Some(deadline) = deadline {
+                    self.deadlines.insert((deadline, range));
+                }
                 member.deadline = deadline;
             }
         }
     }
 
     /// Takes the messages that may be sent now, each with its receiver and its group. Their order counts.
+    /// `out` must be empty.
     pub fn take_messages(&mut self, out: &mut Vec<(NodeId, RangeId, Message)>) {
         self.outbox.take_messages(out);
     }

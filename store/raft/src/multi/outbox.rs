@@ -28,10 +28,13 @@ struct Held {
 impl HeldMessages {
     /// Queues an [`crate::Effect::Send`]. If the group has [`MESSAGES_HELD_MAX`] messages waiting, it is dropped, which
     /// the protocol treats as message loss.
+    #[inline]
     pub fn push(&mut self, range: RangeId, to: NodeId, message: Message, after: WriteId) {
+        if after == WriteId::NONE {
+            return self.ready.push((to, range, message));
+        }
         let held = Held { to, message, after };
         match self.held.get_mut(&range) {
-            _ if after == WriteId::NONE => self.ready.push((to, range, held.message)),
             Some(all) if all.len() < MESSAGES_HELD_MAX => all.push(held),
             Some(_) => {}
             None => _ = self.held.insert(range, alloc::vec![held]),
@@ -58,8 +61,14 @@ impl HeldMessages {
         self.held.remove(&range);
     }
 
-    /// Appends the messages that may be sent now to `out`.
+    pub(super) const fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Moves the messages that may be sent now into `out`, which must be empty.
+    #[inline]
     pub fn take_messages(&mut self, out: &mut Vec<(NodeId, RangeId, Message)>) {
-        out.append(&mut self.ready);
+        debug_assert!(out.is_empty());
+        core::mem::swap(out, &mut self.ready);
     }
 }

@@ -12,7 +12,6 @@ use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
-use bytes::Bytes;
 use core::time::Duration;
 
 const RANGE: RangeId = RangeId(7);
@@ -94,9 +93,9 @@ impl Cluster {
                 self.sync(index);
             }
             if !self.is_idle && self.one_in(10) {
-                let data = Bytes::copy_from_slice(&self.rng.next_u64().to_le_bytes());
+                let data = self.rng.next_u64().to_le_bytes();
                 let group = self.nodes[index].multi.input(RANGE).expect("every node has a replica");
-                _ = group.propose(self.now, data);
+                _ = group.propose(self.now, &data);
             }
             let now = self.now;
             self.nodes[index].multi.handle_timeout(now);
@@ -210,7 +209,7 @@ fn a_follower_does_not_confirm_entries_that_a_full_disk_has_refused() {
     let now = Instant::from_micros(1);
     let mut multi = start(1, Default::default(), Prng::new(1), now);
     let append = |multi: &mut Multi| {
-        let entries = alloc::vec![Entry { id: LogId::new(1, 1), kind: EntryKind::Noop }];
+        let entries = [Entry { id: LogId::new(1, 1), kind: EntryKind::Noop }].into();
         let body = Body::Append { prev: LogId::ZERO, entries, commit: Index(0), round: Round(1) };
         let group = multi.input(RANGE).expect("a replica");
         group.handle_message(now, NodeId(0), Message { term: Term(1), body }).expect("no violation");

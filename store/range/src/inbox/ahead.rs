@@ -65,7 +65,12 @@ pub struct AckWait {
 impl AckWait {
     /// The time that a client has now. Load slows down clients as well as writes, and more writes would add to it.
     pub fn current(&self) -> Duration {
-        self.write_time.clamp(self.limit, self.limit * SLOW_WRITE_FACTOR)
+        self.write_time.clamp(self.limit, self.longest())
+    }
+
+    /// The most that [`Self::current`] can be.
+    pub fn longest(&self) -> Duration {
+        self.limit * SLOW_WRITE_FACTOR
     }
 
     /// Whether the wait is over for a message that was pushed at `since`.

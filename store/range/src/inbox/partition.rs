@@ -245,6 +245,7 @@ pub(super) type Takers = SmallVec<Slot, 2>;
 
 impl InboxTable {
     /// Whether there are changes for the storage, including those that [`Self::seal`] adds.
+    #[inline]
     pub fn has_changes(&self) -> bool {
         self.accounts.changes.as_ref().is_some_and(Changes::is_due)
             || !self.partitions.changed.is_empty()

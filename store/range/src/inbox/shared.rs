@@ -96,6 +96,7 @@ impl SharedMessages {
         self.changed.insert(number);
     }
 
+    #[inline]
     pub(super) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }

@@ -20,8 +20,9 @@
 
 use super::{Caller, LeaderAnswer, LeaderRequest};
 use crate::context::Context;
+use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
-use bifro_core::ports::{Asker, Completion, InboxAnswer, InboxRequest, PortError};
+use bifro_core::ports::{Asker, Completion, InboxAnswer, InboxRequest, PortError, Via};
 use bifro_core::time::Instant;
 use bifro_core::timing::{FAILOVER, INBOX_ORPHANED_MAX, LINK_IDLE};
 use hashbrown::{HashMap, HashSet};
@@ -40,9 +41,13 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    fn send(self, cx: &mut Context, now: Instant, req: ReqId, range: RangeIdx, request: InboxRequest) {
+    const fn address(self, cx: &Context, req: ReqId, range: RangeIdx, request: InboxRequest) -> LeaderRequest {
         let caller = Caller { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: self.announcement };
-        LeaderRequest { to: caller.reply_to(req), range, term: self.term, request }.send(cx, now, self.node);
+        LeaderRequest { to: caller.reply_to(req), range, term: self.term, request }
+    }
+
+    fn send(self, cx: &mut Context, now: Instant, req: ReqId, range: RangeIdx, request: InboxRequest) {
+        self.address(cx, req, range, request).send(cx, now, self.node);
     }
 }
 
@@ -73,6 +78,8 @@ struct Held {
 pub(crate) struct InboxClient {
     /// The current leader of each range.
     leaders: Vec<Option<Leader>>,
+    /// When each range has last pushed a message to this shard.
+    pushed_at: Vec<Instant>,
     /// Requests that have not been answered yet.
     pending: BTreeMap<ReqId, (RangeIdx, InboxRequest)>,
     attachments: HashMap<Slot, (RangeIdx, Attachment)>,
@@ -86,7 +93,8 @@ pub(crate) struct InboxClient {
 impl InboxClient {
     pub(super) fn new(ranges: u16) -> Self {
         let ranges = usize::from(ranges);
-        Self { leaders: vec![None; ranges], attached: vec![BTreeSet::new(); ranges], ..Self::default() }
+        let (leaders, pushed_at) = (vec![None; ranges], vec![Instant::default(); ranges]);
+        Self { leaders, pushed_at, attached: vec![BTreeSet::new(); ranges], ..Self::default() }
     }
 
     pub(super) fn leader(&self, range: RangeIdx) -> Option<Leader> {
@@ -126,8 +134,21 @@ impl InboxClient {
         }
     }
 
+    /// Sends the commit of a connection that has nothing else in flight, so its inbox has no reason to hold messages
+    /// back. If the range has pushed nothing lately, the message is written too, and nobody waits for the commit.
+    pub(super) fn commit_last(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, commit: InboxRequest) {
+        let is_late = || self.pushed_at[range.index()] + cx.ack_wait.longest() <= now;
+        match self.leader(range).filter(|leader| leader.node != NodeIdx::HERE && is_late()) {
+            Some(leader) => {
+                let request = Remote::InboxRequest(leader.address(cx, ReqId::NONE, range, commit));
+                cx.send_remote_lazily(Via::To(leader.node), &request);
+            }
+            None => self.ask(cx, now, ReqId::NONE, range, commit),
+        }
+    }
+
     /// Accepts an answer. Returns false if it is unexpected or not from the current leader.
-    pub(super) fn accept(&mut self, LeaderAnswer { caller, asker, answer }: &LeaderAnswer) -> bool {
+    pub(super) fn accept(&mut self, now: Instant, LeaderAnswer { caller, asker, answer }: &LeaderAnswer) -> bool {
         let is_current = |range: RangeIdx| match self.leaders.get(range.index()) {
             Some(Some(leader)) => leader.announcement == caller.announcement,
             _ => false,
@@ -135,7 +156,8 @@ impl InboxClient {
         match *asker {
             Asker::Owner(slot) => {
                 let attachment = self.attachments.get_mut(&slot).filter(|(range, _)| is_current(*range));
-                let Some((_, state)) = attachment else { return false };
+                let Some((range, state)) = attachment else { return false };
+                self.pushed_at[range.index()] = now;
                 match (answer, *state) {
                     (InboxAnswer::Lost, _) => self.detach(slot),
                     (InboxAnswer::Push(_), Attachment::Reattaching) => {

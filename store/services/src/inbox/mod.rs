@@ -124,6 +124,14 @@ impl InboxService {
         }
     }
 
+    /// See `RangeServices::commit_last`.
+    pub(crate) fn commit_last(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, commit: InboxRequest) {
+        match &mut self.client {
+            Some(client) => client.commit_last(cx, now, range, commit),
+            None => self.ask(cx, now, ReqId::NONE, range, commit),
+        }
+    }
+
     pub(crate) fn detach(
         &mut self,
         cx: &mut Context,
@@ -185,7 +193,7 @@ impl InboxService {
                 }
             }
             Envelope::FromLeader(answer) if answer.caller.node == NodeIdx::HERE => {
-                if self.client.as_mut().is_some_and(|client| client.accept(&answer)) {
+                if self.client.as_mut().is_some_and(|client| client.accept(now, &answer)) {
                     self.deliver(cx, answer.asker, answer.answer);
                 }
             }

@@ -2,11 +2,14 @@
 
 use super::LeadershipMessage;
 use crate::context::Context;
+use crate::links::Peer;
 use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeId, RangeIdx, ShardId};
-use bifro_core::ports::Via;
+use bifro_core::ports::{Lane, Via};
+use bifro_core::version::LinkVersion;
 use bifro_core::wire::{Sink, Source, Wire};
 use bifro_store::host::Frame;
+use smallvec::SmallVec;
 
 /// A frame of the host, which has a wire format of its own.
 #[derive(Debug)]
@@ -26,11 +29,16 @@ impl Wire for RaftFrame {
 
 pub(super) fn send_frames(cx: &mut Context) {
     let Some(host) = &mut cx.host else { return };
-    for (to, lane, frame) in host.take_frames() {
+    for (to, lane, frame) in host.take_frames().collect::<SmallVec<_, 4>>() {
         // A restarted node may be listed twice. The latest process has the highest index.
         let processes = cx.links.nodes().others.iter().filter(|node| node.id == to);
         if let Some(node) = processes.map(|node| node.idx).max() {
-            cx.send_remote_in(lane, Via::To(node), None, &Remote::Replicate(RaftFrame(frame)));
+            // Pushes take the link that the other node has opened. There, an append shares their datagram.
+            let peer = Peer { node, shard: cx.layout.shard };
+            let is_shared =
+                lane == Lane::Control && cx.links.has_incoming(peer) && cx.links.version(node) > LinkVersion::V0_5;
+            let via = if is_shared { peer.via() } else { Via::To(node) };
+            cx.send_remote_in(lane, via, None, &Remote::Replicate(RaftFrame(frame)));
         }
     }
 }

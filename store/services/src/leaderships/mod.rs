@@ -128,13 +128,20 @@ impl Leaderships {
     #[inline]
     pub(crate) fn follow_table(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
         let has_changed = std::mem::replace(&mut self.passed_on, self.table.changes()) != self.passed_on;
-        let local = cx.layout.local_ranges();
-        if has_changed && let Some(mut ranges) = dist.ranges(cx) {
-            local.for_each(|range| ranges.set_leader(range, self.table.leader(range)));
+        if has_changed {
+            self.pass_on_leaders(cx, dist);
         }
         let now = cx.lease_clock.read(now, ROUTE_LEASE);
         if has_changed || self.coverage.is_stale(now) {
             self.coverage.read(now);
+        }
+    }
+
+    #[cold]
+    fn pass_on_leaders(&self, cx: &mut Context, dist: &mut DistService) {
+        let local = cx.layout.local_ranges();
+        if let Some(mut ranges) = dist.ranges(cx) {
+            local.for_each(|range| ranges.set_leader(range, self.table.leader(range)));
         }
     }
 
@@ -144,15 +151,17 @@ impl Leaderships {
     }
 
     /// Handles the host's changes to the local replicas, and sends their frames.
+    #[inline]
     pub(crate) fn follow_host(&mut self, cx: &mut Context, inbox: &mut InboxService, dist: &mut DistService) {
-        while let Some(changes) = cx.host.as_mut().map(Host::take_changes).filter(|changes| !changes.is_empty()) {
-            for change in changes {
-                self.handle_change(cx, inbox, dist, change);
-            }
+        while let Some(host) = cx.host.as_mut().filter(|host| host.has_changes()) {
+            host.take_changes().into_iter().for_each(|change| self.handle_change(cx, inbox, dist, change));
         }
-        frames::send_frames(cx);
+        if cx.host.as_ref().is_some_and(Host::has_frames) {
+            frames::send_frames(cx);
+        }
     }
 
+    #[inline(never)]
     fn handle_change(&mut self, cx: &mut Context, inbox: &mut InboxService, dist: &mut DistService, change: Change) {
         match change {
             Change::Leads { range, term } => {

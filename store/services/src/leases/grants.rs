@@ -31,7 +31,9 @@ impl Grants {
     /// Grants the leases that were requested in the last turn, but only to live nodes, and over the links that carry
     /// the routes. Returns false if there was no request.
     pub(crate) fn begin_turn(&mut self, cx: &mut Context, now: Instant) -> bool {
-        let has_requests = !self.requests.is_empty();
+        if self.requests.is_empty() {
+            return false;
+        }
         for (node, at) in self.requests.drain(..) {
             cx.links.hear(now, node);
             if cx.links.is_up(node) {
@@ -39,7 +41,7 @@ impl Grants {
                 cx.send_remote(Via::To(node), None, &Remote::FromExporter(FromExporter::LeaseGranted { at }));
             }
         }
-        has_requests
+        true
     }
 
     /// Nodes that are declared dead and may still hold a lease.

@@ -29,6 +29,8 @@ pub(crate) struct RangeSet<M: Machine, const N: usize> {
     /// Ranges that may differ from what was counted, or have changes for the host.
     touched: Vec<usize>,
     timeouts: BTreeSet<(Instant, usize)>,
+    /// The first of `timeouts`.
+    first_timeout: Option<Instant>,
     /// When timers were last served. A range that is due again at once gets this time, so that it comes after those
     /// that were left out.
     served_at: Instant,
@@ -46,6 +48,7 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
             counted,
             touched,
             timeouts: BTreeSet::new(),
+            first_timeout: None,
             served_at: Instant::default(),
             sums: [0; N],
         }
@@ -70,13 +73,19 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
     }
 
     /// The sums over all machines.
+    #[inline]
     pub(crate) fn sums(&mut self) -> [u64; N] {
-        self.recount();
+        if !self.touched.is_empty() {
+            self.recount();
+        }
         self.sums
     }
 
     /// The earliest timeout of any machine.
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        if self.touched.is_empty() {
+            return self.first_timeout;
+        }
         let untouched = self.timeouts.iter().find(|(_, at)| !self.counted[*at].is_touched);
         let candidates = self.touched.iter().chain(untouched.map(|(_, at)| at));
         candidates.filter_map(|&at| self.ranges[at].machine.next_timeout()).min()
@@ -117,7 +126,10 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
                 if let Some(timeout) = before.timeout {
                     self.timeouts.remove(&(timeout, at));
                 }
-                self.timeouts.extend(now.timeout.map(|timeout| (timeout, at)));
+                if let Some(timeout) = now.timeout {
+                    self.timeouts.insert((timeout, at));
+                }
+                self.first_timeout = self.timeouts.first().map(|(timeout, _)| *timeout);
             }
             is_touched
         });

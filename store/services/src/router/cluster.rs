@@ -141,7 +141,7 @@ impl RangeServices {
     ) -> bool {
         let cx = &mut self.cx;
         match (via, tenant, message) {
-            (Via::From(node, _), None, Remote::Replicate(frame)) => leaderships::route_frame(cx, node, frame.0),
+            (_, None, Remote::Replicate(frame)) => leaderships::route_frame(cx, via.node(), frame.0),
             (_, Some(tenant), Remote::InboxRequest(_)) if cx.tenants.get(tenant).is_none() => true,
             (Via::From(..), _, Remote::InboxRequest(request)) => request.receive(cx),
             (Via::To(_), _, Remote::InboxAnswer(answer)) => answer.receive(cx),

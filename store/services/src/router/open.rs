@@ -181,6 +181,7 @@ impl RangeServices {
         let leases = self.leases.range_cells(layout.ranges);
         self.dist.replicate(RangeRoutes::new(&layout, tenant.clone(), leases.clone()));
         self.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, cells, leases)));
+        self.turn.is_touched = true;
     }
 
     /// Takes part in a cluster as node `me`. Call it before the first request.
@@ -225,7 +226,7 @@ impl RangeServices {
             absences: Absences::default(),
             copies: Copies::default(),
             leaderships: None,
-            turn: Turn { is_touched: true, ..Turn::default() },
+            turn: Turn::new(),
         }
     }
 }

@@ -4,10 +4,10 @@ use crate::RangeServices;
 use crate::dist::Requester;
 use crate::links::Peer;
 use bifro_core::client::Client;
-use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::ports::{
     Asker, AttachTerms, Completion, DetachState, GroupName, InboxAnswer, InboxOwner, InboxRequest, Insertion,
-    InternalState, Matches, PortError, Receiver, RetainRequest, StoredPublish,
+    InternalState, Matches, OwnerRef, PortError, Receiver, RetainRequest, StoredPublish,
 };
 use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantCtx;
@@ -96,6 +96,13 @@ impl RangeServices {
         self.run_local(now);
     }
 
+    /// As [`Self::ask_inbox`], for the [`InboxRequest::Commit`] of the only message that a connection had in flight.
+    /// On its way to another node, it may wait for a later datagram.
+    pub fn commit_last(&mut self, now: Instant, range: RangeIdx, owner: OwnerRef, done: Vec<InboxSeq>) {
+        self.inbox.commit_last(&mut self.cx, now, range, InboxRequest::Commit { owner, done });
+        self.run_local(now);
+    }
+
     /// Sends [`InboxRequest::Attach`] to the client's range.
     pub fn attach(
         &mut self,
@@ -169,6 +176,7 @@ impl RangeServices {
 
     /// Lets a planned change of leader go ahead without a handed-back message, which must not be on its way.
     pub fn pause_internal(&mut self, internal: StoredPublish) {
+        self.turn.is_touched = true;
         self.inbox.table_mut(&self.cx, internal.inbox.0).pause_internal(internal);
     }
 

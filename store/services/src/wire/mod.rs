@@ -90,7 +90,7 @@ wire!(
         },
         ReplicaRequest(ReplicaRequest),
         ReplicaAnswer(ReplicaAnswer),
-        /// Raft messages and snapshots.
+        /// Raft messages and snapshots, over a link in either direction.
         Replicate(RaftFrame),
     }
 );

@@ -1,10 +1,10 @@
 //! Frames are read as they were written, and nothing else is read.
 
 use super::*;
+use crate::host::peers::Outbox;
 use bifro_core::ids::NodeId;
 use bifro_raft::{EntryKind, Membership, SnapshotMeta};
 use bifro_raft::{Index, Round, Term};
-use bytes::Bytes;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
@@ -31,8 +31,8 @@ fn membership() -> impl Strategy<Value = Membership> {
 fn entry() -> impl Strategy<Value = Entry> {
     let kind = prop_oneof![
         Just(EntryKind::Noop),
-        vec(any::<u8>(), 0..40).prop_map(|data| EntryKind::Data(Bytes::from(data))),
-        membership().prop_map(EntryKind::Membership),
+        vec(any::<u8>(), 0..40).prop_map(|data| EntryKind::Data(data.into())),
+        membership().prop_map(|members| EntryKind::Membership(members.into())),
     ];
     (log_id(), kind).prop_map(|(id, kind)| Entry { id, kind })
 }
@@ -45,7 +45,7 @@ fn body() -> impl Strategy<Value = Body> {
         any::<bool>().prop_map(|granted| Body::VoteReply { granted }),
         (log_id(), vec(entry(), 0..4), index(), round()).prop_map(|(prev, entries, commit, round)| Body::Append {
             prev,
-            entries,
+            entries: entries.into(),
             commit,
             round
         }),
@@ -129,16 +129,16 @@ proptest! {
 }
 
 fn append(entries: Vec<Entry>) -> Part {
-    let body = Body::Append { prev: LogId::ZERO, entries, commit: Index(0), round: Round(0) };
+    let body = Body::Append { prev: LogId::ZERO, entries: entries.into(), commit: Index(0), round: Round(0) };
     Part::Raft(Message { term: Term(1), body })
 }
 
 #[test]
 fn frames_are_closed_when_they_are_large() {
-    let mut frames = FrameWriter::default();
-    let entry = Entry { id: LogId::new(1, 1), kind: EntryKind::Data(Bytes::from(vec![7; 300 << 10])) };
-    (0..9).for_each(|_| frames.push(RangeId(1), append(vec![entry.clone()])));
-    assert_eq!(frames.finish().map(|Frame(parts)| parts.len()).collect::<Vec<_>>(), [4, 4, 1]);
+    let mut frames = Outbox::default();
+    let entry = Entry { id: LogId::new(1, 1), kind: EntryKind::Data(vec![7; 300 << 10].into()) };
+    (0..9).for_each(|_| frames.send(NodeId(1), RangeId(1), append(vec![entry.clone()])));
+    assert_eq!(frames.take().map(|(.., Frame(parts))| parts.len()).collect::<Vec<_>>(), [4, 4, 1]);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_frame_beyond_the_limits_is_rejected_as_a_whole() {
     let twice = Membership { voters: vec![NodeId(1); 2], ..Membership::default() };
     let malformed = [
         append(vec![noop; MESSAGE_ENTRIES_MAX + 1]),
-        append(vec![Entry { id: last, kind: EntryKind::Membership(twice) }]),
+        append(vec![Entry { id: last, kind: EntryKind::Membership(twice.into()) }]),
         Part::Fetch { last, from: vec![0; KEY_BYTES_MAX + 1] },
         Part::Chunk { last, from: Vec::new(), pairs: Vec::new(), next: Some(vec![0; KEY_BYTES_MAX + 1]) },
     ];
@@ -163,7 +163,7 @@ fn every_part() -> Vec<Part> {
     let membership =
         Membership { outgoing: [NodeId(4)].into(), ..Membership::new([NodeId(1), NodeId(2)], [NodeId(3)]) };
     let kinds =
-        [EntryKind::Noop, EntryKind::Data(Bytes::from_static(b"changes")), EntryKind::Membership(membership.clone())];
+        [EntryKind::Noop, EntryKind::Data(b"changes"[..].into()), EntryKind::Membership(membership.clone().into())];
     let entries = (10..).zip(kinds).map(|(index, kind)| Entry { id: LogId::new(3, index), kind }).collect();
     let bodies = [
         Body::PreVote { last },

@@ -22,11 +22,11 @@ use crate::wal::{GroupId, Record, RecoveredGroup, Remains, WITNESS, Wal, WalBatc
 use bifro_core::changes::{Changes, HORIZON_KEY};
 use bifro_core::ids::{RangeId, RangeKind};
 use bifro_raft::{Entry, EntryKind, HardState, LogId, SnapshotMeta, Term};
-use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// Without a manifest, the lost part of the log is assumed to have fewer elections than this. It cannot be huge,
 /// because the positions in a session's queue have 23 bits for the term.
@@ -189,7 +189,7 @@ pub(super) fn detached(groups: &[RecoveredGroup], base: &FjallBase) -> Result<Ve
 }
 
 /// The change that deletes a retain range's horizon. With it, the range would take lost messages for deleted ones.
-fn without_horizon() -> Bytes {
+fn without_horizon() -> Arc<[u8]> {
     let mut changes = Changes::new();
     changes.delete(HORIZON_KEY);
     changes.take().into()
@@ -210,7 +210,7 @@ fn continuation(
             break;
         }
         if let EntryKind::Membership(membership) = entry.kind {
-            end.membership = membership;
+            end.membership = *membership;
         }
         (end.last, holes_before) = (entry.id, Some(holes));
         entries.push(stored);

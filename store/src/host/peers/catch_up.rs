@@ -120,6 +120,10 @@ impl CatchUps {
         self.behind.keys().copied().collect()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.behind.is_empty()
+    }
+
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
         self.flows.values().filter_map(|flow| flow.resumes_at).min()
     }

@@ -80,6 +80,10 @@ impl Installs {
         Self { incoming: LiteMap::new(), last_request: 0, chunk_timeout, idle_timeout }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.incoming.is_empty()
+    }
+
     #[cfg(test)]
     pub(crate) fn get(&self, id: RangeId) -> Option<&Incoming> {
         self.incoming.get(&id)

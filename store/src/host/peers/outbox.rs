@@ -3,11 +3,11 @@
 use crate::host::frame::{Frame, FrameWriter, Part};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ports::Lane;
-use litemap::LiteMap;
 
 #[derive(Default)]
 pub(crate) struct Outbox {
-    frames: LiteMap<(NodeId, Lane), FrameWriter>,
+    /// In order. The last frame for a peer and lane is open.
+    frames: Vec<(NodeId, Lane, FrameWriter)>,
 }
 
 impl Outbox {
@@ -16,11 +16,17 @@ impl Outbox {
     }
 
     pub(crate) fn send_in(&mut self, lane: Lane, to: NodeId, range: RangeId, part: Part) {
-        self.frames.entry((to, lane)).or_default().push(range, part);
+        match self.frames.iter_mut().rfind(|(peer, of, _)| (*peer, *of) == (to, lane)) {
+            Some((.., frame)) if !frame.is_full() => frame.push(range, part),
+            _ => self.frames.push_mut((to, lane, FrameWriter::default())).2.push(range, part),
+        }
     }
 
-    pub(crate) fn take(&mut self) -> impl Iterator<Item = (NodeId, Lane, Frame)> + use<> {
-        let frames = std::mem::take(&mut self.frames);
-        frames.into_iter().flat_map(|((to, lane), frames)| frames.finish().map(move |frame| (to, lane, frame)))
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.frames.is_empty()
+    }
+
+    pub(crate) fn take(&mut self) -> impl Iterator<Item = (NodeId, Lane, Frame)> {
+        self.frames.drain(..).map(|(to, lane, frame)| (to, lane, frame.finish()))
     }
 }

@@ -136,6 +136,11 @@ impl Removals {
         Ok(())
     }
 
+    /// Whether no replica is about to be removed.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.leaving.is_empty() && self.unproven.is_empty()
+    }
+
     /// When a replica next asks about its removal, or is deleted for lack of a leader.
     pub(crate) fn next_timeout(&self, replicas: &Replicas) -> Option<Instant> {
         let unproven = self.unproven.iter().filter_map(|id| unproven_deadline(*id, replicas));

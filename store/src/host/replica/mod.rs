@@ -137,14 +137,14 @@ impl Replicas {
     /// Tells the group how far its range has applied. A leadership begins once the leader has applied an entry of its
     /// own term, and so all entries of earlier terms.
     pub(super) fn note_applied(&mut self, now: Instant, id: RangeId) {
-        let Some(group) = self.multi.input(id) else { return };
+        let Some(group) = self.multi.group(id) else { return };
         let range = self.ranges.get_mut(&id).expect("a group has its range");
         let (term, applied) = (group.term(), range.applied_id());
-        if group.role() == Role::Leader && range.leadership().is_none() && applied.term == term {
+        if range.leadership().is_none() && group.role() == Role::Leader && applied.term == term {
             range.begin_leadership(term);
             self.changes.push(Change::Leads { range: id, term });
         }
-        group.handle_applied(now, applied.index);
+        self.multi.handle_applied(now, id, applied.index);
     }
 
     /// Takes the changes for the owner, who then knows of each leadership.

@@ -6,7 +6,6 @@ use crate::kv::KvSpace;
 use bifro_core::changes::{Change, Changes, RecordError};
 use bifro_core::time::Instant;
 use bifro_raft::{HardState, Index, LogId, Membership, SnapshotMeta, Term};
-use bytes::Bytes;
 use std::collections::VecDeque;
 
 /// The sequence number of a range's batch of changes. Effects that depend on a batch wait until its gate is applied.
@@ -43,6 +42,8 @@ pub(crate) struct HostedRange {
     /// Batches not proposed yet, in order.
     waiting: VecDeque<Vec<u8>>,
     waiting_bytes: usize,
+    /// It is among the ranges that wait for their turn to propose.
+    pub(crate) is_listed: bool,
     /// The last batch recorded.
     recorded: Gate,
     /// Entries proposed, with the last batch in each.
@@ -78,6 +79,7 @@ impl HostedRange {
             space,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            is_listed: false,
             recorded: start,
             proposed: VecDeque::new(),
             applied: start,
@@ -175,7 +177,7 @@ impl HostedRange {
     }
 
     /// Takes the next proposal: as many whole batches as fit, and at least one. They are all before `blocked`.
-    pub(crate) fn next_proposal(&mut self, bytes_max: usize, blocked: Option<Gate>) -> Option<Bytes> {
+    pub(crate) fn next_proposal(&mut self, bytes_max: usize, blocked: Option<Gate>) -> Option<Vec<u8>> {
         let staying = blocked.map_or(0, |gate| (self.recorded.0 + 1 - gate.0) as usize);
         if self.waiting.len() <= staying {
             return None;
@@ -187,13 +189,13 @@ impl HostedRange {
             proposal.extend_from_slice(&next);
         }
         self.waiting_bytes -= proposal.len();
-        Some(Bytes::from(proposal))
+        Some(proposal)
     }
 
     /// Returns a rejected proposal to the front of the queue.
-    pub(crate) fn put_back(&mut self, proposal: Bytes) {
+    pub(crate) fn put_back(&mut self, proposal: Vec<u8>) {
         self.waiting_bytes += proposal.len();
-        self.waiting.push_front(proposal.into());
+        self.waiting.push_front(proposal);
     }
 
     /// Records that Raft accepted a proposal. It covers all batches that are no longer queued. Returns the last.

@@ -23,6 +23,10 @@ impl Replays {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// A waiting range that can apply its log now, or no longer has to.
     pub(crate) fn due(&self, multi: &Multi) -> Option<RangeId> {
         let is_due = |group: &Group| group.applied() < group.committed() || group.applied() == group.last().index;

@@ -39,7 +39,7 @@ fn report_of_bundled(id: RangeId, node: NodeId, range: &HostedRange) -> ReplicaR
 
 fn report_of(now: Instant, group: &Group, range: &HostedRange) -> ReplicaReport {
     let (identity, members, last) = (group.identity(), group.membership(), group.last());
-    let lag = |peer: NodeId| Some((peer, last.index.0.saturating_sub(group.matched(peer)?.0)));
+    let lag = |peer: NodeId| Some((peer, group.lag(peer)?));
     let leads = group.role() == Role::Leader;
     let since = range.leaderless_since.map_or(0, |since| now.since(since).as_millis());
     ReplicaReport {

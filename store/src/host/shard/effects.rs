@@ -5,27 +5,29 @@ use crate::host::frame::Part;
 use crate::host::peers::Incoming;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
-use bifro_raft::{Effect, Entry, EntryKind, FetchError, HardState, LogWrite, SnapshotMeta, WriteId};
+use bifro_raft::{Effect, Entry, EntryKind, FetchError, HardState, LogWrite, Membership, SnapshotMeta, WriteId};
 
 impl Host {
     /// Executes the groups' effects until there are none left. No effect removes a replica.
+    #[inline]
     pub(super) fn carry_out(&mut self, now: Instant) {
-        let mut effects = std::mem::take(&mut self.scratch.effects);
-        loop {
-            let multi = &mut self.replicas.multi;
-            multi.poll_effects(now, &mut effects);
-            multi.take_messages(&mut self.scratch.messages);
-            for (to, range, message) in self.scratch.messages.drain(..) {
-                match self.catch_ups.note_append(now, range, to, &message.body, multi) {
-                    Some(lane) => self.outbox.send_in(lane, to, range, Part::Raft(message)),
-                    None => self.outbox.send(to, range, Part::Raft(message)),
-                }
-            }
-            if effects.is_empty() {
-                break;
-            }
-            effects.drain(..).for_each(|(range, effect)| self.carry_out_one(now, range, effect));
+        while !self.replicas.multi.is_idle() {
+            self.carry_out_once(now);
         }
+    }
+
+    fn carry_out_once(&mut self, now: Instant) {
+        let mut effects = std::mem::take(&mut self.scratch.effects);
+        let multi = &mut self.replicas.multi;
+        multi.poll_effects(now, &mut effects);
+        multi.take_messages(&mut self.scratch.messages);
+        for (to, range, message) in self.scratch.messages.drain(..) {
+            match self.catch_ups.note_append(now, range, to, &message.body, multi) {
+                Some(lane) => self.outbox.send_in(lane, to, range, Part::Raft(message)),
+                None => self.outbox.send(to, range, Part::Raft(message)),
+            }
+        }
+        effects.drain(..).for_each(|(range, effect)| self.carry_out_one(now, range, effect));
         self.scratch.effects = effects;
     }
 
@@ -55,7 +57,7 @@ impl Host {
 
     /// Drops all work that only a leader does.
     pub(super) fn end_leadership(&mut self, id: RangeId) {
-        self.proposals.forget(id);
+        self.proposals.forget(id, &mut self.replicas.ranges);
         self.blobs.end_leadership(id);
         self.loads.cancel(id);
         self.reads.cancel(id, &mut self.replicas.ranges);
@@ -94,7 +96,7 @@ impl Host {
                 }
                 EntryKind::Noop => range.mark_applied(entry.id),
                 EntryKind::Membership(members) => {
-                    let (_, before) = range.set_members(entry.id, members.clone());
+                    let (_, before) = range.set_members(entry.id, Membership::clone(members));
                     range.mark_applied(entry.id);
                     if let Some(group) = self.replicas.multi.group(id) {
                         self.removals.handle_committed(group, entry.id, &before, &mut self.outbox);

@@ -24,7 +24,7 @@ use crate::kv::KvShard;
 use crate::wal::WalEvent;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
-use bifro_raft::{Effect, Group, LogId, Message};
+use bifro_raft::{Batch, Effect, Group, LogId, Message};
 use std::sync::Arc;
 
 /// The replicas of one shard, owned by that shard. Only [`Host::recover`] and [`Host::for_each`] block, and they are
@@ -63,6 +63,8 @@ pub struct Host {
 struct Scratch {
     effects: Vec<(RangeId, Effect)>,
     messages: Vec<(NodeId, RangeId, Message)>,
+    batch: Batch,
+    due: Vec<RangeId>,
     events: Vec<WalEvent>,
 }
 
@@ -71,17 +73,31 @@ impl Host {
     pub fn next_timeout(&self) -> Option<Instant> {
         let Replicas { multi, ranges, .. } = &self.replicas;
         let storage = earlier(self.log.next_timeout(), self.checkpoints.next_timeout(ranges, &self.log));
-        let storage = earlier(earlier(storage, self.bundles.retry_at), self.has_load_due().then(Instant::default));
-        let storage = earlier(storage, self.proposals.next_timeout());
+        let storage = earlier(earlier(storage, self.bundles.retry_at), self.proposals.next_timeout());
+        let steady = earlier(multi.next_timeout(), storage);
+        if self.is_steady() {
+            return steady;
+        }
         let peers = earlier(self.installs.next_timeout(), self.offers.next_timeout(ranges, &self.checkpoints));
         let peers = earlier(earlier(peers, self.catch_ups.next_timeout()), self.removals.next_timeout(&self.replicas));
-        earlier(earlier(multi.next_timeout(), storage), peers)
+        earlier(earlier(steady, self.has_load_due().then(Instant::default)), peers)
+    }
+
+    /// Whether no replica is loaded, replayed, copied or removed, here or on a peer. That is so in nearly all turns.
+    #[inline]
+    fn is_steady(&self) -> bool {
+        let is_read = self.loads.is_empty() && !self.standbys.is_warming() && self.replicas.replays.is_empty();
+        let is_copied = self.installs.is_empty() && self.offers.is_empty() && self.catch_ups.is_empty();
+        is_read && is_copied && self.removals.is_settled()
     }
 
     /// Whether [`Host::poll`] has no work. Check it after announcing a park and before parking.
     #[inline]
     pub fn is_quiet(&self) -> bool {
-        self.log.port.is_quiet() && self.kv.is_quiet() && self.blobs.port.is_quiet() && !self.has_load_due()
+        self.log.port.is_quiet()
+            && self.kv.is_quiet()
+            && self.blobs.port.is_quiet()
+            && (self.is_steady() || !self.has_load_due())
     }
 
     /// Whether a page can be fetched now, for a load or a standby, or a log can be replayed.
@@ -112,6 +128,7 @@ impl Host {
     }
 
     /// Applies the entries that peers have acknowledged since [`Host::poll`].
+    #[inline]
     pub fn catch_up(&mut self, now: Instant) {
         self.carry_out(now);
     }
@@ -119,8 +136,13 @@ impl Host {
     /// Ends the turn: proposes what was recorded, and hands the turn's writes to the log as one batch.
     pub fn end_turn(&mut self, now: Instant) {
         let Replicas { multi, ranges, .. } = &mut self.replicas;
-        for id in self.proposals.take_due(now, ranges, &mut self.checkpoints) {
+        self.proposals.take_due(now, ranges, &mut self.checkpoints, &mut self.scratch.due);
+        for &id in &self.scratch.due {
             let range = ranges.get_mut(&id).expect("a removed replica has no proposals");
+            if self.proposals.is_gathering() && multi.group(id).is_some_and(|group| group.membership().len() > 1) {
+                self.proposals.gather(id, range);
+                continue;
+            }
             let Some(group) = multi.input(id) else {
                 self.proposals.bundle(now, id, range, &mut self.blobs, &mut self.bundles, &mut self.log);
                 continue;
@@ -129,6 +151,7 @@ impl Host {
                 (self.fatal)(&format!("{id}: one turn changed more than an entry holds ({bytes_max} bytes)"));
             }
         }
+        self.scratch.due.clear();
         self.bundles.close(&mut self.log);
         self.kv.measure_engines(now, || multi.groups().map(Group::tail_bytes).sum());
         self.drive(now);
@@ -138,6 +161,15 @@ impl Host {
     fn drive(&mut self, now: Instant) {
         self.carry_out(now);
         self.checkpoints.start(now, &mut self.replicas.ranges, &self.log, &self.bundles);
+        if !self.is_steady() {
+            self.drive_replicas(now);
+        }
+        self.log.submit(now);
+    }
+
+    /// Advances what [`Self::is_steady`] asks about.
+    #[inline(never)]
+    fn drive_replicas(&mut self, now: Instant) {
         self.offers.drive(now, &mut self.replicas, &self.checkpoints);
         for id in self.installs.request_chunks(now, &mut self.outbox) {
             self.fail_install(now, id, &"nothing came any more");
@@ -160,7 +192,6 @@ impl Host {
         for id in self.removals.take_stale(now, &self.replicas) {
             self.remove_replica(id, LogId::ZERO);
         }
-        self.log.submit(now);
     }
 
     /// Feeds the replicas that are behind, as far as their windows have room.

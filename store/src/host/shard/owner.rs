@@ -23,11 +23,13 @@ impl Host {
     /// recorded changes from when its [`Change::Leads`] is taken until a [`Change::Follows`] is queued, even if that is
     /// not taken yet.
     pub fn take_changes(&mut self) -> Vec<Change> {
-        if self.replicas.changes.is_empty() {
-            return Vec::new();
-        }
         self.loads.note_taken();
         self.replicas.take_changes()
+    }
+
+    /// Whether [`Host::take_changes`] has any.
+    pub const fn has_changes(&self) -> bool {
+        !self.replicas.changes.is_empty()
     }
 
     /// Queues the changes of a range's machine, to be proposed at the end of the turn. Changes that are not from the
@@ -36,7 +38,7 @@ impl Host {
         let Some(hosted) = self.replicas.ranges.get_mut(&range) else { return };
         let is_queued = hosted.record(changes);
         if is_queued {
-            self.proposals.add(range);
+            self.proposals.add(range, hosted);
         }
     }
 
@@ -62,6 +64,11 @@ impl Host {
     #[inline]
     pub fn take_reached(&mut self, reached: &mut Vec<RangeId>) {
         reached.append(&mut self.replicas.reached);
+    }
+
+    /// Whether [`Host::take_reached`] has any.
+    pub const fn has_reached(&self) -> bool {
+        !self.replicas.reached.is_empty()
     }
 
     /// Nobody waits for the changes of local ranges, so the log may wait for those of other shards. That ends with
@@ -129,6 +136,7 @@ impl Host {
     }
 
     /// Whether [`Host::take_reads`] has any.
+    #[inline]
     pub fn has_reads(&self) -> bool {
         !self.reads.done.is_empty()
     }
@@ -163,7 +171,7 @@ impl Host {
     pub fn blob_stored(&mut self, now: Instant, range: RangeId, token: u64) {
         self.blobs.handle_stored(range, token);
         while let Some((from, message)) = self.blobs.pop_admitted(range) {
-            self.handle_batch(now, from, vec![(range, message)]);
+            self.handle_batch(now, from, [(range, message)]);
         }
     }
 
@@ -181,6 +189,7 @@ impl Host {
     }
 
     /// Continues the marking, and returns its result at the end. That is `None` if a range could not be read.
+    #[inline]
     pub fn continue_marking(&mut self) -> Option<Option<Marks>> {
         self.marking.drive(&mut self.replicas.ranges, &mut self.blobs)
     }
@@ -215,6 +224,7 @@ impl Host {
     }
 
     /// Whether the disk is stalled: a submitted batch has not become durable for several seconds.
+    #[inline]
     pub fn is_stalled(&self) -> bool {
         self.log.is_stalled()
     }

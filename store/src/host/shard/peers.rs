@@ -9,7 +9,7 @@ use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ports::Lane;
 use bifro_core::time::Instant;
 use bifro_raft::{
-    Batch, Body, ChangeError, Group, LogId, Membership, Message, Restored, SnapshotMeta, Term, TransferError,
+    Body, ChangeError, Group, Index, LogId, Membership, Message, Restored, SnapshotMeta, Term, TransferError,
     Undelivered, Violation,
 };
 
@@ -21,7 +21,7 @@ impl Host {
     /// Handles this host's share of a peer's frame: see [`Frame::split`]. Frames may be lost, delayed, reordered or
     /// duplicated. Call [`Host::end_turn`] later in the same turn.
     pub fn receive(&mut self, now: Instant, from: NodeId, Frame(parts): Frame) {
-        let mut batch = Batch::with_capacity(parts.len());
+        let mut batch = std::mem::take(&mut self.scratch.batch);
         for (range, part) in parts {
             match part {
                 Part::Raft(message) if self.lacks_room(range, &message.body) => {}
@@ -62,7 +62,8 @@ impl Host {
                 }
             }
         }
-        self.handle_batch(now, from, batch);
+        self.handle_batch(now, from, batch.drain(..));
+        self.scratch.batch = batch;
     }
 
     /// Whether a message has changes for which a follower has no room.
@@ -84,7 +85,12 @@ impl Host {
         }
     }
 
-    pub(super) fn handle_batch(&mut self, now: Instant, from: NodeId, batch: Batch) {
+    pub(super) fn handle_batch(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        batch: impl IntoIterator<Item = (RangeId, Message)>,
+    ) {
         let mut undelivered = Vec::new();
         self.replicas.multi.handle_batch(now, from, batch, &mut undelivered);
         for undelivered in undelivered {
@@ -159,11 +165,22 @@ impl Host {
 
     /// Takes the outgoing frames. The caller delivers each to the hosts of its ranges on the given node. Call it after
     /// [`Host::poll`], [`Host::end_turn`] and [`Host::receive`].
-    pub fn take_frames(&mut self) -> impl Iterator<Item = (NodeId, Lane, Frame)> + use<> {
+    pub fn take_frames(&mut self) -> impl Iterator<Item = (NodeId, Lane, Frame)> {
         self.outbox.take()
     }
 
+    /// Whether [`Host::take_frames`] has any.
+    pub const fn has_frames(&self) -> bool {
+        !self.outbox.is_empty()
+    }
+
+    /// The node is about to stop, so no follower may lack entries that it could have. Call [`Host::end_turn`] later.
+    pub fn stop_sparing(&mut self) {
+        self.replicas.multi.stop_sparing();
+    }
+
     /// Whether this host has a replica of the range that is not being removed.
+    #[inline]
     pub fn has_replica(&self, range: RangeId) -> bool {
         self.replicas.multi.group(range).is_some()
     }
@@ -198,6 +215,7 @@ impl Host {
     }
 
     /// The latest term that this node's replica knows. `None` if there is no replica.
+    #[inline]
     pub fn term(&self, range: RangeId) -> Option<u64> {
         Some(self.replicas.multi.group(range)?.term().0)
     }
@@ -208,6 +226,7 @@ impl Host {
     }
 
     /// The latest membership in the range's log, committed or not. `None` if there is no replica.
+    #[inline]
     pub fn membership(&self, range: RangeId) -> Option<&Membership> {
         Some(self.replicas.multi.group(range)?.membership())
     }
@@ -217,13 +236,12 @@ impl Host {
         self.replicas.multi.group(range).is_some_and(Group::is_transferring)
     }
 
-    /// How many entries `node` has not acknowledged. `None` unless this node leads and `node` is a member that has
+    /// See [`Group::lag`]. `None` unless this node leads and `node` is a member that has
     /// answered it and is not catching up. A silent node in a short log, or one that lacks a few large entries, would
     /// look nearly up to date.
     pub fn lag(&self, range: RangeId, node: NodeId) -> Option<u64> {
         let group = self.replicas.multi.group(range)?;
-        let matched = group.matched(node).filter(|matched| matched.0 > 0 && !group.is_behind(node))?;
-        Some(group.last().index.0.saturating_sub(matched.0))
+        group.lag(node).filter(|_| group.matched(node) > Some(Index::ZERO) && !group.is_behind(node))
     }
 
     /// Whether this node, as the leader, knows that the replica on `node` needs no refill.

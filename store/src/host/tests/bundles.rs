@@ -180,7 +180,7 @@ fn bundles_continue_the_log_that_raft_has_written_before_the_upgrade() {
     let entries = (1..).zip([EntryKind::Noop, put(0), put(1)]);
     let mut batch = WalBatch::default();
     batch.put_record(GroupId(A.0), Record::HARD_STATE, write_hard_state(&voted));
-    batch.append(GroupId(A.0), entries.map(|(at, kind)| to_wal(&Entry { id: LogId::new(1, at), kind })).collect());
+    batch.append(GroupId(A.0), entries.map(|(at, kind)| to_wal(&Entry { id: LogId::new(1, at), kind })));
     rig.node.wal.write_now(vec![batch]).expect("written");
     drop(rig);
     for key in [2, 3] {

@@ -39,7 +39,7 @@ fn heartbeats_and_entries_of_one_turn_travel_in_frames_of_their_own() {
     let is_heartbeat =
         |(_, part): &(_, Part)| matches!(part, Part::Raft(it) if matches!(it.body, Body::Heartbeat { .. }));
     let look = |(_, lane, Frame(parts))| (lane, parts.iter().any(is_heartbeat));
-    assert_eq!(host.take_frames().map(look).collect::<Vec<_>>(), [(Lane::Control, false), (Lane::Urgent, true)]);
+    assert_eq!(host.take_frames().map(look).collect::<Vec<_>>(), [(Lane::Urgent, true), (Lane::Control, false)]);
 }
 
 #[test]

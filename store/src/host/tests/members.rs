@@ -209,9 +209,7 @@ fn a_replica_that_was_made_by_a_late_word_goes_and_comes_when_it_is_a_member() {
     let body = Body::Heartbeat { commit: Index(1), round: Round(1), quiesce: false };
     late.push(RANGE, Part::Raft(Message { term, body }));
     let (now, from) = (cluster.now, cluster.ids[leader]);
-    for frame in late.finish() {
-        cluster.host(removed).receive(now, from, frame);
-    }
+    cluster.host(removed).receive(now, from, late.finish());
     assert!(cluster.host(removed).has_replica(RANGE), "it might be a member by now");
     cluster.until("it goes again", |cluster| is_gone(cluster, removed));
     change(&mut cluster, &rest, &[removed]);

@@ -32,7 +32,9 @@ fn waiting(rig: &mut Rig) -> Vec<u64> {
         rig.node.finish_write();
         rig.turn();
     }
-    rig.host.proposals.waiting().map(|range| range.0).collect()
+    let mut waiting: Vec<_> = rig.host.proposals.waiting().map(|range| range.0).collect();
+    waiting.sort_unstable();
+    waiting
 }
 
 fn write(rig: &mut Rig, ranges: impl IntoIterator<Item = u64>, key: u8) -> Vec<u64> {
@@ -85,7 +87,8 @@ fn exchange(pair: &mut [Rig; 2]) {
         while pair[0].node.do_job() {}
         waiting(&mut pair[from]);
         pair[from].host.take_changes();
-        for (_, _, frame) in pair[from].host.take_frames() {
+        let frames: Vec<_> = pair[from].host.take_frames().collect();
+        for (_, _, frame) in frames {
             pair[to].host.receive(pair[to].now, NodeId(from as u64 + 1), frame);
         }
     }

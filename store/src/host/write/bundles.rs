@@ -14,7 +14,7 @@ use bifro_core::range_map::RangeMap;
 use bifro_core::time::Instant;
 use bifro_core::timing::STORAGE_RETRY;
 use bifro_raft::{Entry, EntryKind, Index, LogId};
-use bytes::Bytes;
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ struct Needs {
 #[derive(Default)]
 struct Bundle {
     index: u64,
-    entries: Vec<(RangeId, Entry)>,
+    entries: SmallVec<(RangeId, Entry), 1>,
     /// The size of their changes.
     bytes: usize,
     /// `None` while it is not handed to the log, or is refused.
@@ -62,12 +62,13 @@ struct Bundle {
 impl Bundle {
     fn write(&mut self, group: GroupId, log: &mut Log) {
         const HEAD_BYTES: usize = 32;
-        let mut out = Vec::with_capacity(self.bytes + HEAD_BYTES * self.entries.len());
-        for (range, entry) in &self.entries {
-            out.extend_from_slice(&range.0.to_le_bytes());
-            write_entry(&mut out, entry);
-        }
-        self.token = Some(log.append(group, WalEntry::new(self.index, &out)));
+        let bundle = WalEntry::written(self.index, self.bytes + HEAD_BYTES * self.entries.len(), |out| {
+            for (range, entry) in &self.entries {
+                out.extend_from_slice(&range.0.to_le_bytes());
+                write_entry(out, entry);
+            }
+        });
+        self.token = Some(log.append(group, bundle));
     }
 }
 
@@ -113,10 +114,10 @@ impl Bundles {
     }
 
     /// Adds an entry to the open bundle.
-    pub(crate) fn push(&mut self, id: RangeId, at: LogId, changes: Bytes, log: &mut Log) {
+    pub(crate) fn push(&mut self, id: RangeId, at: LogId, changes: &[u8], log: &mut Log) {
         self.unapplied_bytes += changes.len();
         self.open.bytes += changes.len();
-        self.open.entries.push((id, Entry { id: at, kind: EntryKind::Data(changes) }));
+        self.open.entries.push((id, Entry { id: at, kind: EntryKind::Data(changes.into()) }));
         if self.open.bytes >= JOINED_BYTES {
             self.close(log);
         }
@@ -156,7 +157,7 @@ impl Bundles {
     }
 
     /// Takes the entries of the next bundle, if it is durable. The caller must apply them.
-    pub(crate) fn pop_durable(&mut self, durable: Token, ranges: &Ranges) -> Option<Vec<(RangeId, Entry)>> {
+    pub(crate) fn pop_durable(&mut self, durable: Token, ranges: &Ranges) -> Option<SmallVec<(RangeId, Entry), 1>> {
         let bundle = self.unapplied.pop_front_if(|it| it.token.is_some_and(|token| token <= durable))?;
         self.unapplied_bytes -= bundle.bytes;
         for (id, entry) in &bundle.entries {

@@ -164,8 +164,11 @@ impl Checkpoints {
     }
 
     pub(crate) fn next_timeout(&self, ranges: &Ranges, log: &Log) -> Option<Instant> {
-        let wanting = self.candidates.iter().filter(|id| self.plan(**id).wants_checkpoint(&ranges[*id]));
         let round = (!ranges.is_empty()).then(|| self.round.next(log.reported_space));
+        if self.candidates.is_empty() {
+            return round;
+        }
+        let wanting = self.candidates.iter().filter(|id| self.plan(**id).wants_checkpoint(&ranges[*id]));
         earlier(wanting.map(|id| self.retry_at(*id)).min(), round)
     }
 
@@ -173,6 +176,9 @@ impl Checkpoints {
     pub(crate) fn start(&mut self, now: Instant, ranges: &mut Ranges, log: &Log, bundles: &Bundles) {
         if self.round.next(log.reported_space) <= now {
             self.advance_round(now, ranges, bundles, log.port.space());
+        }
+        if self.candidates.is_empty() {
+            return;
         }
         for id in std::mem::take(&mut self.candidates) {
             let has_room =

@@ -21,7 +21,8 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 struct Submitted {
     token: Token,
     at: Instant,
-    writes: Vec<Written>,
+    /// How many of the log's `writes` it has.
+    writes: usize,
 }
 
 /// The party to notify when a write is durable.
@@ -47,7 +48,10 @@ pub(crate) struct Log {
     pub(crate) port: WalPort,
     /// The writes of this turn.
     batch: WalBatch,
-    writes: Vec<Written>,
+    /// How many of `writes` it has: the last ones.
+    batch_writes: usize,
+    /// Who waits for the submitted batches and for that of this turn, in order.
+    writes: VecDeque<Written>,
     /// Submitted batches that are not durable yet.
     submitted: VecDeque<Submitted>,
     /// The oldest submitted batch is overdue.
@@ -70,7 +74,8 @@ impl Log {
             reported_space: port.space(),
             port,
             batch: WalBatch::default(),
-            writes: Vec::new(),
+            batch_writes: 0,
+            writes: VecDeque::new(),
             submitted: VecDeque::new(),
             is_stalled: false,
             stall_checked_at: Instant::default(),
@@ -94,16 +99,16 @@ impl Log {
     /// Adds a write of a Raft group to the batch. `is_new` says whether `state` has changed.
     pub(crate) fn persist(&mut self, id: RangeId, write: WriteId, state: &HardState, is_new: bool, log: &LogWrite) {
         let group = GroupId(id.0);
-        self.writes.push(Written::Group(id, write));
+        self.notify_later(Written::Group(id, write));
         match log {
             LogWrite::Nothing => {}
-            LogWrite::Append(entries) => self.batch.append(group, entries.iter().map(to_wal).collect()),
+            LogWrite::Append(entries) => self.batch.append(group, entries.iter().map(to_wal)),
             LogWrite::Restart { start, entries } => {
                 // Conflicting entries after `start` must go too. Deleting the group also deletes its records.
                 self.batch.delete_group(group);
                 self.put_hard_state(id, state);
                 self.batch.put_record(group, LOG_START, write_log_id(Vec::new(), *start));
-                return self.batch.append(group, entries.iter().map(to_wal).collect());
+                return self.batch.append(group, entries.iter().map(to_wal));
             }
         }
         if is_new {
@@ -111,9 +116,14 @@ impl Log {
         }
     }
 
+    fn notify_later(&mut self, written: Written) {
+        self.writes.push_back(written);
+        self.batch_writes += 1;
+    }
+
     /// Adds an entry to the batch, and returns the token that is durable once the entry is.
     pub(crate) fn append(&mut self, group: GroupId, entry: WalEntry) -> Token {
-        self.batch.append(group, vec![entry]);
+        self.batch.append(group, [entry]);
         self.last_token()
     }
 
@@ -145,7 +155,7 @@ impl Log {
         self.fetches.retain(|_, (fetching, _)| *fetching != id);
         self.batch.delete_group(GroupId(id.0));
         self.put_hard_state(id, tombstone);
-        self.writes.push(Written::Removal(id));
+        self.notify_later(Written::Removal(id));
     }
 
     /// Starts to read entries for a group. Returns false if too many reads are in progress.
@@ -187,16 +197,21 @@ impl Log {
     }
 
     /// Submits the batch of this turn.
+    #[inline]
     pub(crate) fn submit(&mut self, now: Instant) {
-        if self.batch.is_empty() {
-            return;
+        if !self.batch.is_empty() {
+            self.submit_batch(now);
         }
-        if !self.writes.is_empty() {
+    }
+
+    fn submit_batch(&mut self, now: Instant) {
+        if self.batch_writes > 0 {
             self.port.hurry();
         }
-        match self.port.submit(std::mem::take(&mut self.batch)) {
+        let next = self.batch.successor();
+        match self.port.submit(std::mem::replace(&mut self.batch, next)) {
             Ok(token) => {
-                self.submitted.push_back(Submitted { token, at: now, writes: std::mem::take(&mut self.writes) })
+                self.submitted.push_back(Submitted { token, at: now, writes: std::mem::take(&mut self.batch_writes) })
             }
             // The log's queue is full. Keep adding to this batch until there is room.
             Err(batch) => self.batch = batch,
@@ -207,7 +222,7 @@ impl Log {
     pub(crate) fn handle_durable(&mut self, now: Instant, token: Token, multi: &mut Multi) -> Vec<RangeId> {
         let mut removed = Vec::new();
         while let Some(batch) = self.submitted.pop_front_if(|batch| batch.token <= token) {
-            for written in batch.writes {
+            for written in self.writes.drain(..batch.writes) {
                 match written {
                     Written::Group(id, write) => match self.refused.get_mut(&id) {
                         None => multi.handle_durable(now, id, write),

@@ -11,14 +11,15 @@ use crate::kv::KvMetrics;
 use bifro_core::ids::RangeId;
 use bifro_core::time::Instant;
 use bifro_raft::{Group, LogId, ProposeError, Role};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Decides when the ranges of a shard propose their changes.
 pub(crate) struct Proposals {
     /// Ranges with batches to propose.
-    waiting: BTreeSet<RangeId>,
+    waiting: Vec<RangeId>,
+    /// The same, for the next round. A turn does not look at these until then.
+    gathered: Vec<RangeId>,
     round: Option<Round>,
     /// An earlier turn's round is under way, so ranges with peers propose nothing in this turn.
     is_gathering: bool,
@@ -29,20 +30,34 @@ pub(crate) struct Proposals {
 impl Proposals {
     pub(crate) fn new(metrics: Arc<KvMetrics>) -> Self {
         let (write_time, throttle) = (WriteTime::default(), Throttle::new(metrics));
-        Self { waiting: BTreeSet::new(), round: None, is_gathering: false, write_time, throttle }
+        let (waiting, gathered) = Default::default();
+        Self { waiting, gathered, round: None, is_gathering: false, write_time, throttle }
     }
 
     /// The range has recorded changes.
-    pub(crate) fn add(&mut self, id: RangeId) {
-        self.waiting.insert(id);
+    pub(crate) fn add(&mut self, id: RangeId, range: &mut HostedRange) {
+        if !std::mem::replace(&mut range.is_listed, true) {
+            self.waiting.push(id);
+        }
     }
 
-    pub(crate) fn forget(&mut self, id: RangeId) {
-        self.waiting.remove(&id);
+    pub(crate) const fn is_gathering(&self) -> bool {
+        self.is_gathering
+    }
+
+    /// Lets a range that is due wait for the next round.
+    pub(crate) fn gather(&mut self, id: RangeId, range: &mut HostedRange) {
+        range.is_listed = true;
+        self.gathered.push(id);
+    }
+
+    pub(crate) fn forget(&mut self, id: RangeId, ranges: &mut Ranges) {
+        [&mut self.waiting, &mut self.gathered].into_iter().for_each(|list| list.retain(|listed| *listed != id));
+        ranges.get_mut(&id).into_iter().for_each(|range| range.is_listed = false);
     }
 
     pub(crate) fn waiting(&self) -> impl Iterator<Item = RangeId> {
-        self.waiting.iter().copied()
+        self.waiting.iter().chain(&self.gathered).copied()
     }
 
     #[inline]
@@ -52,30 +67,34 @@ impl Proposals {
 
     /// When the changes that are being gathered are proposed at the latest.
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        self.round.filter(|_| !self.waiting.is_empty()).map(|round| round.until())
+        self.round.filter(|_| self.waiting().next().is_some()).map(|round| round.until())
     }
 
-    /// Takes the ranges whose turn it is. Pass each to [`Self::propose`] or [`Self::bundle`].
+    /// Moves the ranges whose turn it is into `due`. Pass each to [`Self::gather`], [`Self::propose`] or
+    /// [`Self::bundle`].
     pub(crate) fn take_due(
         &mut self,
         now: Instant,
-        ranges: &Ranges,
+        ranges: &mut Ranges,
         checkpoints: &mut Checkpoints,
-    ) -> BTreeSet<RangeId> {
+        due: &mut Vec<RangeId>,
+    ) {
         self.round.take_if(|round| round.is_over(now, ranges));
         self.is_gathering = self.round.is_some();
         self.write_time.follow(now, ranges);
-        let due = std::mem::take(&mut self.waiting);
-        if due.is_empty() {
-            return due;
+        if !self.is_gathering {
+            self.waiting.append(&mut self.gathered);
         }
-        let is_tight = self.throttle.update(checkpoints.buffer_bytes(ranges));
-        if !is_tight {
-            return due;
+        if self.waiting.is_empty() {
+            return;
         }
-        let (admitted, delayed) = self.throttle.divide(due, ranges);
-        self.waiting = delayed;
-        admitted
+        std::mem::swap(due, &mut self.waiting);
+        if self.throttle.update(checkpoints.buffer_bytes(ranges)) {
+            self.throttle.divide(due, &mut self.waiting, ranges);
+        }
+        for id in due {
+            ranges.get_mut(id).expect("a removed replica has no proposals").is_listed = false;
+        }
     }
 
     /// Proposes the recorded changes of a range to its group.
@@ -95,21 +114,17 @@ impl Proposals {
             return Ok(());
         }
         let (id, has_peers) = (group.identity().range, group.membership().len() > 1);
-        if has_peers && self.is_gathering {
-            self.add(id);
-            return Ok(());
-        }
         let blocked = blobs.first_blocked(id);
         if blocked.is_some() {
-            self.add(id);
+            self.add(id, range);
         }
         while let Some(proposal) = range.next_proposal(JOINED_BYTES, blocked) {
-            let at = match group.propose(now, proposal.clone()) {
+            let at = match group.propose(now, &proposal) {
                 Ok(at) => at,
                 // Retry in the next turn. A leadership transfer that fails ends by its own timeout.
                 Err(ProposeError::Busy | ProposeError::Transferring { .. }) => {
                     range.put_back(proposal);
-                    self.add(id);
+                    self.add(id, range);
                     break;
                 }
                 Err(ProposeError::NotLeader { .. }) => {
@@ -148,10 +163,10 @@ impl Proposals {
             if !log.port.is_relaxed() {
                 self.write_time.note_proposed(now, id, gate);
             }
-            bundles.push(id, at, changes, log);
+            bundles.push(id, at, &changes, log);
         }
         if range.waiting_bytes() > 0 {
-            self.add(id);
+            self.add(id, range);
         }
     }
 }

@@ -10,7 +10,6 @@ use crate::host::replica::{HostedRange, Ranges};
 use crate::kv::KvMetrics;
 use bifro_core::ids::RangeId;
 use bifro_raft::{Entry, EntryKind};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The write buffers may use the memory budget divided by this. Proposals need credit from half of that on.
@@ -66,30 +65,24 @@ impl Throttle {
         is_tight
     }
 
-    /// Divides the ranges into those that may propose in this turn, and those that must wait.
+    /// Keeps the ranges in `due` that may propose in this turn, and moves the others into `delayed`.
     #[cold]
-    pub(super) fn divide(
-        &mut self,
-        mut due: BTreeSet<RangeId>,
-        ranges: &Ranges,
-    ) -> (BTreeSet<RangeId>, BTreeSet<RangeId>) {
+    pub(super) fn divide(&mut self, due: &mut Vec<RangeId>, delayed: &mut Vec<RangeId>, ranges: &Ranges) {
         let checkpoints = ranges.values().filter(|range| range.space.is_checkpointing()).count();
-        let (mut admitted, mut delayed) = (BTreeSet::new(), BTreeSet::new());
-        let first = due.split_off(&self.next);
-        for id in first.into_iter().chain(due) {
-            let range = &ranges[&id];
+        due.sort_unstable_by_key(|id| (*id < self.next, *id));
+        delayed.extend(due.extract_if(.., |id| {
+            let range = &ranges[id];
             if checkpoints <= CHECKPOINTS_FEW && !range.space.is_overrun() {
-                admitted.insert(id);
-            } else if self.credit > 0.0 {
+                return false;
+            }
+            let has_credit = self.credit > 0.0;
+            if has_credit {
                 self.credit -= range.waiting_bytes() as f64;
                 self.next = RangeId(id.0 + 1);
-                admitted.insert(id);
-            } else {
-                delayed.insert(id);
             }
-        }
+            !has_credit
+        }));
         self.metrics.kv_writes_delayed.add(delayed.len() as u64);
-        (admitted, delayed)
     }
 
     /// Whether a follower has no room for these entries, while all write buffers have `buffer_bytes`. Raft sends them

@@ -130,6 +130,9 @@ impl Shard {
         self.uplinks.flush(&mut self.broker);
         self.outputs.mesh.extend(self.broker.drain_to_peers());
         self.carry_out_ring_ops();
+        while let Some((slot, wire)) = self.inputs.sent.pop_if(|(slot, wire)| self.broker.is_last_send(*slot, wire)) {
+            self.broker.finish_last_send(slot, wire);
+        }
         self.outputs.work += self.broker.work();
         std::mem::take(&mut self.outputs)
     }

@@ -84,8 +84,8 @@ impl Links {
     }
 
     /// Sends the probes that are due, and moves links to their new ways.
-    pub(super) fn follow_ways(&mut self, now: Instant) {
-        self.ways.handle_timeout(self.config.clock.moment(now));
+    pub(super) fn follow_ways(&mut self, now: bifro_core::time::Instant) {
+        self.ways.handle_timeout(now);
         while let Some(effect) = self.ways.pop_effect() {
             match effect {
                 Effect::Send(header, token) => {
@@ -94,7 +94,7 @@ impl Links {
                         &[&header.encode()[..], &token.to_le_bytes()].concat(),
                     );
                 }
-                Effect::Changed(peer) => self.change_way(now, peer),
+                Effect::Changed(peer) => self.change_way(self.config.clock.monotonic(now), peer),
                 Effect::Blocked(peer) => self.report_blocked(peer),
             }
         }

@@ -126,6 +126,7 @@ impl Ways {
     }
 
     /// The number of shards that are reached through a relay.
+    #[inline]
     pub fn relayed(&self) -> usize {
         self.ways.values().filter(|way| way.relay.is_some()).count()
     }
@@ -199,6 +200,7 @@ impl Ways {
     }
 
     /// When [`Self::handle_timeout`] is due.
+    #[inline]
     pub fn next_timeout(&self) -> Option<Instant> {
         self.ways.values().map(|way| way.due).min()
     }

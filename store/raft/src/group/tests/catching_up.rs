@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 fn propose(rig: &mut Rig) -> Vec<Effect> {
-    rig.group.propose(rig.now, vec![0; 3_000].into()).expect("it leads");
+    rig.group.propose(rig.now, &[0; 3_000]).expect("it leads");
     let effects = rig.poll();
     rig.group.handle_durable(rig.now, rig.group.last_write);
     effects

@@ -50,7 +50,7 @@ fn a_voter_asks_before_it_campaigns_and_votes_durably() {
     );
     rig.group.handle_durable(rig.now, WriteId(1));
     let append =
-        Body::Append { prev: LogId::ZERO, entries: alloc::vec![noop(1, 1)], commit: crate::Index(0), round: Round(1) };
+        Body::Append { prev: LogId::ZERO, entries: [noop(1, 1)].into(), commit: crate::Index(0), round: Round(1) };
     let beat = Body::Heartbeat { commit: crate::Index(0), round: Round(1), quiesce: false };
     assert_eq!(
         rig.poll(),
@@ -143,8 +143,12 @@ fn told_to_campaign_a_voter_does_so_at_once() {
 #[test]
 fn a_later_term_is_durable_before_it_is_spoken_of() {
     let mut rig = Rig::follower(&[1]);
-    let append =
-        Body::Append { prev: LogId::new(1, 1), entries: alloc::vec![], commit: crate::Index(0), round: Round(1) };
+    let append = Body::Append {
+        prev: LogId::new(1, 1),
+        entries: crate::Entries::new(),
+        commit: crate::Index(0),
+        round: Round(1),
+    };
     assert_eq!(
         rig.receive(N3, 5, append),
         [
@@ -180,7 +184,7 @@ fn a_leader_that_hears_no_quorum_gives_up() {
 fn a_follower_of_a_dead_node_does_not_campaign_during_the_lease() {
     let mut rig = Rig::follower(&[1]);
     let (commit, round) = (crate::Index(1), Round(1));
-    rig.receive(N2, 1, Body::Append { prev: LogId::new(1, 1), entries: alloc::vec![], commit, round });
+    rig.receive(N2, 1, Body::Append { prev: LogId::new(1, 1), entries: crate::Entries::new(), commit, round });
     rig.receive(N2, 1, Body::Heartbeat { commit, round, quiesce: true });
     let promised_until = rig.now + rig.group.config.election_timeout;
     rig.group.handle_node_down(rig.now, N2);

@@ -7,7 +7,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 fn append(prev: (u64, u64), entries: Vec<Entry>, commit: u64) -> Body {
-    Body::Append { prev: LogId::new(prev.0, prev.1), entries, commit: Index(commit), round: Round(7) }
+    Body::Append { prev: LogId::new(prev.0, prev.1), entries: entries.into(), commit: Index(commit), round: Round(7) }
 }
 
 fn accepted(matched: u64) -> Body {
@@ -23,13 +23,13 @@ fn entries_are_confirmed_when_durable_and_applied_when_committed_too() {
             role(Role::Follower, 1, Some(N2)),
             persist_entries(1, &[data(1, 2), data(1, 3)]),
             send(N2, 1, accepted(3), 1),
-            Effect::Apply { entries: vec![data(1, 1)] },
+            Effect::Apply { entries: [data(1, 1)].into() },
         ],
         "what is committed but not durable here is not applied"
     );
     rig.group.handle_durable(rig.now, WriteId(1));
     rig.group.handle_applied(rig.now, Index(1));
-    assert_eq!(rig.poll(), [Effect::Apply { entries: vec![data(1, 2)] }]);
+    assert_eq!(rig.poll(), [Effect::Apply { entries: [data(1, 2)].into() }]);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_conflicting_entry_goes_with_everything_behind_it() {
         Some(&Effect::Persist {
             write: WriteId(1),
             hard_state: Some(crate::HardState { term: Term(3), ..Default::default() }),
-            log: crate::LogWrite::Append(vec![data(3, 3)])
+            log: crate::LogWrite::Append([data(3, 3)].into())
         })
     );
     assert_eq!(rig.group.last(), LogId::new(3, 3));

@@ -16,7 +16,7 @@ fn the_replica_that_is_left_leads_by_itself_when_its_vote_and_its_members_are_du
         panic!("{effects:?}")
     };
     assert_eq!((state.term, state.vote, *write), (Term(1_003), Some(N1), WriteId(1)));
-    assert_eq!(entries[0].kind, EntryKind::Membership(Membership::single(N1)));
+    assert_eq!(entries[0].kind, EntryKind::Membership(Membership::single(N1).into()));
     assert_eq!(rig.group.role(), Role::Candidate, "nothing is durable yet");
     rig.group.handle_durable(rig.now, WriteId(1));
     let effects = rig.poll();
@@ -39,7 +39,8 @@ fn whoever_comes_back_in_an_older_term_is_told_that_it_is_over() {
     rig.group.handle_durable(rig.now, WriteId(1));
     rig.poll();
     rig.group.handle_durable(rig.now, WriteId(2));
-    let append = Body::Append { prev: LogId::new(1, 1), entries: vec![data(7, 2)], commit: Index(2), round: Round(1) };
+    let append =
+        Body::Append { prev: LogId::new(1, 1), entries: [data(7, 2)].into(), commit: Index(2), round: Round(1) };
     rig.receive(N2, 7, append);
     assert_eq!((rig.group.role(), rig.group.term()), (Role::Leader, Term(1_001)));
 }

@@ -11,7 +11,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn members(index: u64, voters: &[NodeId], outgoing: &[NodeId]) -> Entry {
     let membership = Membership { outgoing: outgoing.to_vec(), ..Membership::new(voters.iter().copied(), []) };
-    Entry { id: LogId::new(1, index), kind: EntryKind::Membership(membership) }
+    Entry { id: LogId::new(1, index), kind: EntryKind::Membership(membership.into()) }
 }
 
 /// The `prev` of every append to the peer.
@@ -37,7 +37,7 @@ fn a_peer_whose_window_is_full_of_lost_entries_is_sent_a_snapshot() {
     let mut rig = Rig::established_leader();
     rig.receive(N3, 1, Body::Accepted { matched: Index(1), round: Round(1) });
     for write in 3..103 {
-        rig.group.propose(rig.now, bytes::Bytes::from_static(b"x")).expect("it leads");
+        rig.group.propose(rig.now, b"x").expect("it leads");
         rig.poll();
         rig.group.handle_durable(rig.now, WriteId(write));
         rig.receive(N2, 1, Body::Accepted { matched: rig.group.last().index, round: Round(1) });
@@ -101,7 +101,12 @@ fn a_replica_that_joins_again_does_not_lead_by_the_members_of_long_ago() {
 fn a_replica_with_entries_behind_its_removal_may_not_go() {
     let mut rig = Rig::restored(HardState { term: Term(1), ..HardState::default() }, &[N1, N2], [noop(1, 1)]);
     rig.poll();
-    let append = |prev, entries, commit| Body::Append { prev, entries, commit: Index(commit), round: Round(1) };
+    let append = |prev, entries: Vec<Entry>, commit| Body::Append {
+        prev,
+        entries: entries.into(),
+        commit: Index(commit),
+        round: Round(1),
+    };
     let removal = alloc::vec![members(2, &[N2], &[N1, N2]), members(3, &[N2], &[])];
     rig.receive(N2, 1, append(LogId::new(1, 1), removal, 2));
     assert!(!rig.group.is_removed(), "not certain yet");
@@ -129,7 +134,11 @@ fn the_promise_to_a_leader_holds_in_the_term_after_it_too() {
 #[test]
 fn a_quiet_group_is_not_woken_by_strangers() {
     let mut rig = Rig::follower(&[1]);
-    rig.receive(N2, 1, Body::Append { prev: LogId::new(1, 1), entries: Vec::new(), commit: Index(1), round: Round(1) });
+    rig.receive(
+        N2,
+        1,
+        Body::Append { prev: LogId::new(1, 1), entries: crate::Entries::new(), commit: Index(1), round: Round(1) },
+    );
     rig.receive(N2, 1, Body::Heartbeat { commit: Index(1), round: Round(2), quiesce: true });
     let question = Body::PreVote { last: LogId::new(1, 1) };
     rig.receive(NodeId(9), 1, question.clone());
@@ -146,8 +155,8 @@ fn a_learner_that_hears_no_leader_asks() {
     let mut rig = Rig::restored(HardState::default(), &[N2, N3], []);
     let append = |entries| Body::Append { prev: LogId::ZERO, entries, commit: Index(0), round: Round(1) };
     let learner = Membership::new([N2, N3], [N1]);
-    let entry = Entry { id: LogId::new(1, 1), kind: EntryKind::Membership(learner) };
-    rig.receive(N2, 1, append(alloc::vec![entry]));
+    let entry = Entry { id: LogId::new(1, 1), kind: EntryKind::Membership(learner.into()) };
+    rig.receive(N2, 1, append([entry].into()));
     let question = || Body::PreVote { last: LogId::new(1, 1) };
     let effects = rig.time_out();
     assert!(

@@ -7,7 +7,6 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::timing::ROUTE_LEASE_RENEWAL;
-use bytes::Bytes;
 use core::time::Duration;
 
 pub(super) fn accepted(matched: u64) -> Body {
@@ -15,7 +14,7 @@ pub(super) fn accepted(matched: u64) -> Body {
 }
 
 fn propose(rig: &mut Rig) -> u64 {
-    rig.group.propose(rig.now, Bytes::from_static(b"x")).expect("it leads").index.0
+    rig.group.propose(rig.now, b"x").expect("it leads").index.0
 }
 
 /// The appends to `to`, as (index before, indexes).
@@ -158,14 +157,14 @@ fn leadership_is_handed_over_when_the_target_has_everything() {
     let index = propose(&mut rig);
     rig.poll();
     rig.group.transfer_leadership(rig.now, N2).expect("a voter");
-    assert_eq!(rig.group.propose(rig.now, Bytes::new()), Err(ProposeError::Transferring { to: N2 }));
+    assert_eq!(rig.group.propose(rig.now, b""), Err(ProposeError::Transferring { to: N2 }));
     let timeout_now = send(N2, 1, Body::TimeoutNow, 0);
     assert!(!rig.poll().contains(&timeout_now));
     assert!(rig.receive(N2, 1, accepted(index)).contains(&timeout_now));
     assert!(!rig.receive(N2, 1, accepted(index)).contains(&timeout_now), "once");
     rig.now = rig.now + Duration::from_secs(1);
     rig.group.handle_timeout(rig.now);
-    assert!(rig.group.propose(rig.now, Bytes::new()).is_ok(), "it did not take over");
+    assert!(rig.group.propose(rig.now, b"").is_ok(), "it did not take over");
 }
 
 #[test]

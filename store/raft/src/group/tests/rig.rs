@@ -1,12 +1,12 @@
 //! One replica, n1, whose host the test plays.
 
+use crate::partners::Partners;
 use crate::types::{Entry, EntryKind, HardState, LogId, SnapshotMeta, Term, WriteId};
 use crate::{Body, Config, Effect, Group, Identity, LogWrite, Membership, Message, Restored, Role, Round};
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
-use bytes::Bytes;
 use core::time::Duration;
 
 pub(super) const N1: NodeId = NodeId(1);
@@ -98,17 +98,17 @@ impl Rig {
     /// The end of a turn.
     pub(super) fn poll(&mut self) -> Vec<Effect> {
         let mut out = Vec::new();
-        self.group.poll_effects(self.now, &mut out);
+        self.group.poll_effects(self.now, &mut Partners::default(), &mut |effect| out.push(effect));
         self.group.validate();
         let mut again = Vec::new();
-        self.group.poll_effects(self.now, &mut again);
+        self.group.poll_effects(self.now, &mut Partners::default(), &mut |effect| again.push(effect));
         assert_eq!(again, [], "a turn without inputs has no effects");
         out
     }
 }
 
 pub(super) fn data(term: u64, index: u64) -> Entry {
-    Entry { id: LogId::new(term, index), kind: EntryKind::Data(Bytes::from_static(b"x")) }
+    Entry { id: LogId::new(term, index), kind: EntryKind::Data(b"x"[..].into()) }
 }
 
 pub(super) fn noop(term: u64, index: u64) -> Entry {
@@ -125,7 +125,7 @@ pub(super) fn persist_vote(write: u64, term: u64, vote: Option<NodeId>) -> Effec
 }
 
 pub(super) fn persist_entries(write: u64, entries: &[Entry]) -> Effect {
-    Effect::Persist { write: WriteId(write), hard_state: None, log: LogWrite::Append(entries.to_vec()) }
+    Effect::Persist { write: WriteId(write), hard_state: None, log: LogWrite::Append(entries.into()) }
 }
 
 pub(super) fn role(role: Role, term: u64, leader: Option<NodeId>) -> Effect {

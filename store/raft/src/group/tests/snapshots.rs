@@ -40,7 +40,7 @@ fn with_the_snapshot_a_peer_is_streamed_to() {
     rig.group.offer_snapshot(rig.now, N3, meta(1, 1));
     rig.poll();
     rig.receive(N3, 1, Body::Accepted { matched: Index(1), round: Round(0) });
-    rig.group.propose(rig.now, bytes::Bytes::from_static(b"x")).expect("it leads");
+    rig.group.propose(rig.now, b"x").expect("it leads");
     let sent = rig.poll().into_iter().any(|effect| {
         matches!(effect, Effect::Send { to: N3, message, .. } if matches!(message.body, Body::Append { prev, .. } if prev == LogId::new(1, 1)))
     });
@@ -55,7 +55,7 @@ fn an_installed_snapshot_replaces_a_log_that_does_not_reach_it() {
     rig.group.handle_durable(rig.now, WriteId(1));
     assert_eq!(rig.receive(N2, 2, offer), [send(N2, 2, Body::SnapshotPending { round: Round(3) }, 0)], "under way");
     rig.group.handle_snapshot_installed(rig.now, &meta(2, 9));
-    let restart = LogWrite::Restart { start: LogId::new(2, 9), entries: vec![] };
+    let restart = LogWrite::Restart { start: LogId::new(2, 9), entries: crate::Entries::new() };
     assert_eq!(
         rig.poll(),
         [
@@ -78,7 +78,8 @@ fn a_snapshot_of_what_is_here_is_not_fetched() {
 fn while_a_snapshot_is_installed_nothing_is_applied() {
     let mut rig = Rig::follower(&[1, 1]);
     rig.receive(N2, 1, Body::SnapshotOffer { meta: meta(1, 9), round: Round(3) });
-    let append = Body::Append { prev: LogId::new(1, 2), entries: vec![], commit: Index(2), round: Round(4) };
+    let append =
+        Body::Append { prev: LogId::new(1, 2), entries: crate::Entries::new(), commit: Index(2), round: Round(4) };
     let applies = |effects: &[Effect]| effects.iter().any(|effect| matches!(effect, Effect::Apply { .. }));
     assert!(!applies(&rig.receive(N2, 1, append)));
     rig.group.handle_snapshot_failed(rig.now);
@@ -89,7 +90,7 @@ fn while_a_snapshot_is_installed_nothing_is_applied() {
 fn entries_leave_the_memory_when_all_peers_have_them() {
     let mut rig = Rig::established_leader();
     for _ in 0..10 {
-        rig.group.propose(rig.now, bytes::Bytes::from(vec![0; 10_000])).expect("it leads");
+        rig.group.propose(rig.now, &vec![0; 10_000]).expect("it leads");
     }
     rig.poll();
     rig.group.handle_durable(rig.now, WriteId(3));
@@ -106,7 +107,7 @@ fn entries_no_longer_in_memory_are_fetched_for_a_slow_peer() {
     let mut rig = Rig::established_leader();
     // Three entries of a megabyte: the tail keeps one megabyte of what is durable and applied.
     for _ in 0..3 {
-        rig.group.propose(rig.now, bytes::Bytes::from(vec![0; 1 << 20])).expect("it leads");
+        rig.group.propose(rig.now, &vec![0; 1 << 20]).expect("it leads");
     }
     rig.poll();
     rig.group.handle_durable(rig.now, WriteId(3));
@@ -119,8 +120,7 @@ fn entries_no_longer_in_memory_are_fetched_for_a_slow_peer() {
     let effects = rig.poll();
     let fetch = Effect::Fetch { fetch: FetchId(1), first: Index(2), last: Index(4), bytes_max: 512 << 10 };
     assert!(effects.contains(&fetch), "{effects:?}");
-    let entry =
-        crate::Entry { id: LogId::new(1, 2), kind: crate::EntryKind::Data(bytes::Bytes::from(vec![0; 1 << 20])) };
+    let entry = crate::Entry { id: LogId::new(1, 2), kind: crate::EntryKind::Data(vec![0; 1 << 20].into()) };
     rig.group.handle_fetched(rig.now, FetchId(1), Ok(vec![entry]));
     let effects = rig.poll();
     assert!(

@@ -227,6 +227,14 @@ impl Ranges<'_> {
     pub(crate) fn begin_turn(&mut self, now: Instant) -> bool {
         self.env.common.now = self.env.common.now.max(now);
         let has_requests = !self.env.common.requests.is_empty();
+        if has_requests {
+            self.answer_requests();
+        }
+        has_requests
+    }
+
+    #[inline(never)]
+    fn answer_requests(&mut self) {
         for asked in std::mem::take(&mut self.env.common.requests) {
             match asked {
                 Asked::Notes(sender, notes) => notes.into_iter().for_each(|(range, request)| {
@@ -235,7 +243,6 @@ impl Ranges<'_> {
                 Asked::Renewal(via, arrival, renewal) => self.answer_renewal(via, arrival, &renewal),
             }
         }
-        has_requests
     }
 
     /// Whether this shard has routes to fetch.

@@ -66,7 +66,14 @@ impl Post {
         self.renewals.entry(node).or_default()
     }
 
+    #[inline]
     pub(super) fn flush(&mut self, cx: &mut Context, now: Instant) {
+        if self.renewals.len() + self.installed.len() + self.requests.len() + self.replies.len() > 0 {
+            self.send_all(cx, now);
+        }
+    }
+
+    fn send_all(&mut self, cx: &mut Context, now: Instant) {
         for (node, renewal) in std::mem::take(&mut self.renewals) {
             renewal.send(cx, now, node);
         }

@@ -44,7 +44,15 @@ impl Bits {
     }
 
     fn iter(&self) -> impl Iterator<Item = usize> {
-        (0..8 * self.bytes.len()).filter(|bit| self.bytes[bit / 8] >> (bit % 8) & 1 == 1)
+        self.bytes.iter().enumerate().flat_map(|(at, &byte)| {
+            let rests = std::iter::successors(Some(byte), |rest| Some(rest & rest.wrapping_sub(1)));
+            rests.take_while(|rest| *rest != 0).map(move |rest| 8 * at + rest.trailing_zeros() as usize)
+        })
+    }
+
+    fn last(&self) -> Option<usize> {
+        let at = self.bytes.iter().rposition(|byte| *byte != 0)?;
+        Some(8 * at + self.bytes[at].ilog2() as usize)
     }
 
     fn filter(&self, mut keeps: impl FnMut(usize) -> bool) -> Self {
@@ -85,7 +93,8 @@ impl Renewal {
     }
 
     fn is_valid(&self, layout: &Layout) -> bool {
-        self.shard < self.shards && self.bits().all(|bit| self.number(bit) < layout.ranges.into())
+        self.shard < self.shards
+            && self.leases.last().max(self.terms.last()).is_none_or(|bit| self.number(bit) < layout.ranges.into())
     }
 }
 
@@ -94,7 +103,9 @@ pub(crate) fn route_renewal(cx: &mut Context, via: Via, asked: Renewal) -> bool 
     if !asked.is_valid(&cx.layout) {
         return false;
     }
-    let mut homes: Vec<_> = asked.bits().map(|bit| cx.layout.home(asked.range(bit))).collect();
+    // Between nodes with the same number of shards, all ranges have one home.
+    let named = if asked.shards == cx.layout.shards { 1 } else { usize::MAX };
+    let mut homes: Vec<_> = asked.bits().take(named).map(|bit| cx.layout.home(asked.range(bit))).collect();
     homes.sort_unstable();
     homes.dedup();
     for home in homes {

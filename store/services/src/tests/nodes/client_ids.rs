@@ -139,7 +139,10 @@ fn a_client_that_has_left_an_absent_node_keeps_its_id_at_a_node_that_had_paused_
         cluster.connect(1, 0, 1, &id);
         cluster.run_until_idle();
         for shard in 0..cluster.nodes[2].shards.len() as u16 {
-            cluster.call(2, ShardId(shard), |services, now, _| services.dict.handle_pause(now));
+            cluster.call(2, ShardId(shard), |services, now, _| {
+                services.dict.handle_pause(now);
+                services.run_local(now);
+            });
         }
         cluster.advance_by(bifro_core::timing::STALE_INPUT_READ_WITHIN);
         let absent = Vec::from_iter(cluster.links.keys().copied().filter(|&(from, _, to)| from == 1 || to == 1));

@@ -21,6 +21,7 @@ fn announce(cluster: &mut Cluster, leader: NodeIdx, term: u64) {
 fn two_nodes(ranges: u16) -> Cluster {
     let mut cluster = Cluster::new(1, 2);
     let tenant = cluster.nodes[1].tenant.clone();
+    let now = cluster.nodes[1].now;
     for services in &mut cluster.nodes[1].shards {
         let (tenant, fatal) = (tenant.clone(), Arc::new(|reason: &str| panic!("{reason}")));
         let layout = context::Layout { ranges, ..services.cx.layout };
@@ -28,6 +29,7 @@ fn two_nodes(ranges: u16) -> Cluster {
         let (tenant, leases) = (Arc::new(move |_: &str| tenant.clone()), services.leases.range_cells(ranges));
         services.leaderships =
             Some(Box::new(Leaderships::new(&layout, tenant, fatal, std::sync::Arc::default(), leases)));
+        services.run_local(now);
     }
     cluster
 }
