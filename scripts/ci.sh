@@ -372,7 +372,7 @@ run_all() {
     if_time_allows 230 soak
     if_time_allows 130 growth
     if_time_allows 200 fuzz
-    if_time_allows 1050 release instructions
+    if_time_allows 1200 release instructions
     if_time_allows 900 mutations
 }
 

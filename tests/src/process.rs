@@ -229,17 +229,22 @@ impl Broker {
         dir
     }
 
-    /// As [`Self::start_with`], run by another program: `tool` and its arguments, of which `{dir}` stands for the
+    /// As [`Self::begin_under`], and waits until it is ready.
+    pub fn start_under(tool: &[&str], cores: u16, config: &str) -> Self {
+        Self::begin_under(tool, cores, config, &[]).until_ready()
+    }
+
+    /// As [`Self::begin_with`], run by another program: `tool` and its arguments, of which `{dir}` stands for the
     /// broker's directory. The process id is the tool's.
     ///
     /// # Panics
-    /// If it is not ready in time; the panic shows its log.
-    pub fn start_under(tool: &[&str], cores: u16, config: &str) -> Self {
-        let dir = Self::directory(config, &[]);
+    /// If the tool cannot be started.
+    pub fn begin_under(tool: &[&str], cores: u16, config: &str, files: &[(&str, &[u8])]) -> Self {
+        let dir = Self::directory(config, files);
         let mut tool = tool.iter().map(|part| part.replace("{dir}", &dir.to_string_lossy()));
         let mut command = Command::new(tool.next().expect("a tool"));
         command.args(tool).arg(binaries().join("bifro-uring"));
-        Self::launch(command, cores, dir).until_ready()
+        Self::launch(command, cores, dir)
     }
 
     /// A broker with the `node.toml` in `dir`.

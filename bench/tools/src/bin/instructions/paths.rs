@@ -1,10 +1,7 @@
-//! Instructions the broker executes per message, counted by callgrind in a release build of the whole process. The
-//! count is stable on noisy machines and excludes the kernel.
-//!
-//! `instructions` compares with the record in `bench/instructions.toml` and fails if a path has become worse by more
-//! than 10 %; `--update` writes the record, `--keep DIR` keeps the dumps for callgrind_annotate.
-//! `scripts/instructions.sh` builds what is needed and runs this.
+//! The paths through one node with one shard.
 
+use crate::Run;
+use crate::callgrind::TOOL;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, encode, encode_ack};
@@ -14,30 +11,16 @@ use bifro_tests::tls::{Authority, client_config, dial};
 use bifro_tests::{Broker, Client, ConnectOptions};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A larger regression fails the check.
-const TOLERANCE: f64 = 0.10;
 /// Messages in flight at a time, unless a path names another number; the broker gets them in one write.
 const WINDOW: u16 = 100;
 const PAYLOAD_BYTES: usize = 256;
 const FANOUT: usize = 100;
 /// Windows sent before counting, to warm up caches and tables.
 const WARM_UP: usize = 5;
-
-const TOOL: &[&str] = &[
-    "valgrind",
-    "--tool=callgrind",
-    "--fair-sched=yes",
-    "--compress-strings=no",
-    "--callgrind-out-file={dir}/out",
-    "--quiet",
-];
 
 /// One path through the broker.
 struct Way {
@@ -109,88 +92,31 @@ const BROKERS: [(&str, &[Way]); 3] = [
     ("durability = \"os\"\nack_wait_ms = 0", WRITTEN),
 ];
 
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let update = arguments.iter().any(|argument| argument == "--update");
-    let keep = arguments.iter().position(|argument| argument == "--keep").and_then(|at| arguments.get(at + 1));
-    let record = Path::new(env!("CARGO_MANIFEST_DIR")).join("../instructions.toml");
-    let before: BTreeMap<String, u64> = toml::from_str(&std::fs::read_to_string(&record).unwrap_or_default())
-        .unwrap_or_else(|error| panic!("{}: {error}", record.display()));
-    let counted = BROKERS.iter().flat_map(|(store, ways)| count(store, ways, keep.map(Path::new)));
-    let counted: Vec<_> = counted.chain(count_replication()).collect();
-    if update {
-        write(&record, &counted);
-        return ExitCode::SUCCESS;
-    }
-    let mut worse = false;
-    for (name, now) in &counted {
-        let Some(&before) = before.get(*name) else {
-            eprintln!("{name} is not in {}: run scripts/instructions.sh --update", record.display());
-            worse = true;
+/// A write costs more turns of the shard if the shard sleeps before the writer's thread answers. On one CPU, and
+/// without preemption at a wake-up, it always does. Otherwise that race moves the count by over 10 %.
+fn share_one_cpu() {
+    let mut cpus = rustix::thread::CpuSet::new();
+    cpus.set(rustix::thread::sched_getcpu());
+    rustix::thread::sched_setaffinity(None, &cpus).expect("the thread may stay where it runs");
+    // SAFETY: the call only reads the parameters, which outlive it.
+    let result = unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &libc::sched_param { sched_priority: 0 }) };
+    assert_eq!(result, 0, "this policy needs no rights");
+}
+
+pub(crate) fn count(run: &mut Run) {
+    share_one_cpu();
+    for (store, ways) in BROKERS {
+        let ways = Vec::from_iter(ways.iter().filter(|way| run.wants(way.name)));
+        if ways.is_empty() {
             continue;
-        };
-        let change = *now as f64 / before as f64 - 1.0;
-        let verdict = if change > TOLERANCE { "WORSE" } else { "ok" };
-        worse |= change > TOLERANCE;
-        eprintln!("{name:22} {before:>8} -> {now:>8} each ({:+.1} %) {verdict}", change * 100.0);
-    }
-    if worse {
-        eprintln!("if that is the price of something worth it, record it: scripts/instructions.sh --update");
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
-}
-
-fn write(record: &Path, counted: &[(&'static str, u64)]) {
-    let mut text = String::from(
-        "# Instructions in user space per message delivered (pair, fan-out, spared, written), per message stored for an absent\n\
-         # session (stored, backlog), and per connection that comes and goes: one shard, epoll, release build, 256 B, windows of\n\
-         # 100 or as named. Spared, written and backlog use the disk. A handshake is a full one of TLS 1.3 with P-256.\n\
-         # Replicated is one write on three hosts with simulated disks, in the dev build; it also has its allocations.\n\
-         # scripts/instructions.sh checks and updates.\n",
-    );
-    for (name, instructions) in counted {
-        text += &format!("{name} = {instructions}\n");
-    }
-    std::fs::write(record, text).expect("the record can be written");
-}
-
-/// Measures paths in one broker under callgrind.
-fn count(store: &str, ways: &[Way], keep: Option<&Path>) -> Vec<(&'static str, u64)> {
-    let target = start(store);
-    let broker = &target.broker;
-    let mut dumps = 0;
-    let mut counted = Vec::new();
-    for Way { name, windows, per_window, prepare } in ways {
-        let mut window = prepare(&target);
-        (0..WARM_UP).for_each(|_| window());
-        control(broker, "--zero");
-        (0..*windows).for_each(|_| window());
-        control(broker, "--dump");
-        dumps += 1;
-        let dump = broker.dir.join(format!("out.{dumps}"));
-        counted.push((*name, total(&dump) / (windows * per_window) as u64));
-        if let Some(keep) = keep {
-            std::fs::copy(&dump, keep.join(format!("callgrind.{name}"))).expect("the dump can be kept");
+        }
+        let target = start(store);
+        for Way { name, windows, per_window, prepare } in ways {
+            let mut window = prepare(&target);
+            (0..WARM_UP).for_each(|_| window());
+            run.count(name, &[&target.broker], (windows * per_window) as u64, || (0..*windows).for_each(|_| window()));
         }
     }
-    counted
-}
-
-/// Instructions and allocations of one write in the program `replication`, without those of its start.
-fn count_replication() -> [(&'static str, u64); 2] {
-    const WRITES: u64 = 4_096;
-    let (program, dir) =
-        (std::env::current_exe().expect("it runs").with_file_name("replication"), fresh_dir("replication"));
-    let [start, all] = [WRITES, 2 * WRITES].map(|writes| {
-        let options = TOOL[1..].iter().map(|option| option.replace("{dir}", &dir.to_string_lossy()));
-        let output = Command::new(TOOL[0]).args(options).arg(&program).arg(writes.to_string()).output();
-        let output = output.expect("valgrind is installed");
-        let allocations = String::from_utf8_lossy(&output.stdout).trim().parse::<u64>();
-        (total(&dir.join("out")), allocations.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr))))
-    });
-    std::fs::remove_dir_all(dir).expect("the dumps were read");
-    [("replicated", (all.0 - start.0) / WRITES), ("replicated_allocations", (all.1 - start.1) / WRITES)]
 }
 
 /// Starts the broker under callgrind. It uses epoll, because valgrind lets no thread run while another one is inside
@@ -207,40 +133,29 @@ fn start(store: &str) -> Target {
         "[[listener]]\nprotocol = \"tls\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\ntls = {{ certificate = '{0}', key = '{0}' }}\n",
         pem.display()
     );
-    let broker = Broker::start_under(TOOL, 1, &format!("{config}{tls}[store]\n{store}\n"));
+    let broker = Broker::start_under(&TOOL, 1, &format!("{config}{tls}[store]\n{store}\n"));
     std::fs::remove_dir_all(dir).expect("the broker has read it");
     Target { broker, authority }
-}
-
-fn control(broker: &Broker, order: &str) {
-    let status = Command::new("callgrind_control").args([order, &broker.pid().to_string()]).output();
-    let output = status.expect("valgrind is installed");
-    assert!(output.status.success(), "callgrind_control {order}: {}", String::from_utf8_lossy(&output.stderr));
-}
-
-/// Instructions of all threads in a dump.
-fn total(dump: &PathBuf) -> u64 {
-    let text = std::fs::read_to_string(dump).unwrap_or_else(|error| panic!("{}: {error}", dump.display()));
-    let total = text.lines().rev().find_map(|line| line.strip_prefix("totals: "));
-    total.and_then(|total| total.trim().parse().ok()).unwrap_or_else(|| panic!("no total in {}", dump.display()))
 }
 
 /// A window of messages in one buffer, with packet ids from 1 above QoS 0.
 fn publishes(topic: &str, qos: QoS, window: u16) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for id in 1..=window {
-        let publish = Publish {
-            dup: false,
-            qos,
-            retain: false,
-            topic,
-            packet_id: (qos != QoS::AtMostOnce).then(|| PacketId::new(id)).flatten(),
-            properties: PublishProperties::default(),
-            payload: &[b'x'; PAYLOAD_BYTES],
-        };
-        encode(&Packet::Publish(publish), Version::V311, &mut bytes);
-    }
+    (1..=window).for_each(|id| put_publish(topic, qos, id, &mut bytes));
     bytes
+}
+
+pub(crate) fn put_publish(topic: &str, qos: QoS, id: u16, out: &mut Vec<u8>) {
+    let publish = Publish {
+        dup: false,
+        qos,
+        retain: false,
+        topic,
+        packet_id: (qos != QoS::AtMostOnce).then(|| PacketId::new(id)).flatten(),
+        properties: PublishProperties::default(),
+        payload: &[b'x'; PAYLOAD_BYTES],
+    };
+    encode(&Packet::Publish(publish), Version::V311, out);
 }
 
 /// Receives a window of messages, then acknowledges them in one write.
@@ -256,7 +171,7 @@ fn take_in(subscriber: &mut Client, window: u16) {
     subscriber.send_bytes(&acks);
 }
 
-fn acknowledged(publisher: &mut Client, qos: QoS, window: u16) {
+pub(crate) fn acknowledged(publisher: &mut Client, qos: QoS, window: u16) {
     for _ in 0..if qos == QoS::AtMostOnce { 0 } else { window } {
         publisher.recv();
     }
