@@ -346,7 +346,8 @@ pub struct CompareOptions {
     #[arg(long, value_delimiter = ',')]
     pub brokers: Vec<String>,
     /// Setups to run instead of the file's brokers, comma-separated: NODESxSHARDS such as 3x16, old:NODESxSHARDS,
-    /// 6x1:retain=3 (three nodes have that role), nats:NODES, nats-sync:NODES, flashmq (from PATH) or mosquitto.
+    /// 6x1:retain=3 (three nodes have that role), nats:NODES, nats-sync:NODES, flashmq (from PATH), mosquitto, or
+    /// limit:3 (the least that three nodes must do for `devices commands`).
     #[arg(long, value_delimiter = ',')]
     pub setups: Vec<String>,
     /// The program of the setups that begin with `old:`.

@@ -334,3 +334,19 @@ fn a_comparison_by_tls_repeats_its_runs_adds_plain_tcp_and_names_what_it_leaves_
     }
     let _ = std::fs::remove_dir_all(dir);
 }
+
+#[test]
+fn three_nodes_of_the_limit_deliver_every_command() {
+    let dir = fresh_dir("compare-limit");
+    let config = "setups = [\"limit:3\"]\nrounds = 1\nduration_s = 1.0\nwarm_up_s = 0.0\n[[scenario]]\nname = \"commands\"\n\
+        run = \"devices commands --devices 30 --busy 8 --turns 20\"\n";
+    std::fs::write(dir.join("limit.toml"), config).expect("a file");
+    let mut command = Command::new(binaries().join("bifro-bench"));
+    command.args("compare --config limit.toml --json result.json".split(' ')).current_dir(&dir);
+    let output = command.output().expect("the generator runs");
+    assert!(output.status.success(), "{output:?}");
+    let json: Value = serde_json::from_slice(&std::fs::read(dir.join("result.json")).expect("a result")).expect("JSON");
+    let run = &json["results"]["commands"]["limit:3"][0];
+    assert!(run["latency"]["count"] == 600 && run["lost"] == 0, "{json}");
+    let _ = std::fs::remove_dir_all(dir);
+}

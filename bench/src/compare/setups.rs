@@ -1,5 +1,5 @@
 //! Brokers that a name describes in full: `NODESxSHARDS`, `old:NODESxSHARDS`, `NODESxSHARDS:retain=NODES`,
-//! `nats:NODES`, `nats-sync:NODES`, `flashmq` and `mosquitto`.
+//! `nats:NODES`, `nats-sync:NODES`, `limit:3`, `flashmq` and `mosquitto`.
 
 use super::{Broker, Config};
 use std::net::TcpListener;
@@ -83,11 +83,12 @@ impl Config {
             free.nth(usize::from(count) - 1).map(|_| first).ok_or(format!("the setups need over {BLOCK_PORTS} ports"))
         };
         for name in &self.setups {
-            let nodes = name.split_once(':').and_then(|(kind, nodes)| Some((kind, nodes.parse().ok()?)));
+            let nodes = name.split_once(':').and_then(|(kind, nodes)| Some((kind, nodes.parse::<NonZeroU8>().ok()?)));
             let mut broker = match (Shape::parse(name), nodes) {
                 (Some(shape), _) => self.nodes_of(shape, old, &mut take)?,
                 (None, Some(("nats", nodes))) => nats(nodes, "\"2m\"", &mut take)?,
                 (None, Some(("nats-sync", nodes))) => nats(nodes, "always", &mut take)?,
+                (None, Some(("limit", nodes))) if nodes.get() == 3 => replicated_limit(nodes, &mut take)?,
                 (None, _) => other_broker(name)?,
             };
             broker.name.clone_from(name);
@@ -171,6 +172,14 @@ fn nats(nodes: NonZeroU8, sync: &str, take: &mut impl FnMut(u16) -> Result<u16, 
     Ok(Broker { command, nodes: Some(nodes), optional: true, config, cluster_ports, health_ports, ..Broker::default() })
 }
 
+/// The least that three nodes must do for `devices commands`.
+fn replicated_limit(nodes: NonZeroU8, take: &mut impl FnMut(u16) -> Result<u16, String>) -> Result<Broker, String> {
+    let first = take(nodes.get().into())?;
+    let links = (first..).take(nodes.get().into()).map(|port| format!("127.0.0.1:{port}"));
+    let command = ["{bin}/bifro-limit", "127.0.0.1:{port}", "{dir}/messages", "{node}"].map(String::from);
+    Ok(Broker { command: command.into_iter().chain(links).collect(), nodes: Some(nodes), ..Broker::default() })
+}
+
 /// FlashMQ or mosquitto, as in the main comparison.
 fn other_broker(name: &str) -> Result<Broker, String> {
     let limits = match name {
@@ -179,7 +188,7 @@ fn other_broker(name: &str) -> Result<Broker, String> {
         _ => {
             return Err(format!(
                 "{name} is no setup: use NODESxSHARDS, old:NODESxSHARDS, NODESxSHARDS:retain=NODES, nats:NODES, \
-                 nats-sync:NODES, flashmq or mosquitto"
+                 nats-sync:NODES, limit:3, flashmq or mosquitto"
             ));
         }
     };

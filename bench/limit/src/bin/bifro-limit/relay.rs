@@ -2,6 +2,7 @@
 //!
 //! It trusts its clients: MQTT 3.1.1 with QoS 0 or 1, one topic for each connection, no wildcards, no bound on queues.
 
+use crate::replica::Replica;
 use bifro_core::ids::Slot;
 use bifro_mqtt::codec::packet_len;
 use std::collections::HashMap;
@@ -21,13 +22,13 @@ struct Output {
 
 /// The outputs by index of the slot, and the slots that may have something to send.
 #[derive(Debug, Default)]
-struct Outputs {
+pub(crate) struct Outputs {
     all: Vec<Output>,
     listed: Vec<Slot>,
 }
 
 impl Outputs {
-    fn put(&mut self, slot: Slot, bytes: &[u8]) {
+    pub(crate) fn put(&mut self, slot: Slot, bytes: &[u8]) {
         let output = &mut self.all[slot.index as usize];
         output.bytes.extend_from_slice(bytes);
         if !std::mem::replace(&mut output.is_listed, true) {
@@ -53,6 +54,8 @@ pub(crate) struct Relay {
     subscribers: Vec<Vec<Slot>>,
     /// The PUBLISH packets of this turn, if they are stored.
     pub(crate) published: Option<Vec<u8>>,
+    /// If it is set, it takes the publishes and subscriptions.
+    pub(crate) replica: Option<Replica>,
 }
 
 impl Relay {
@@ -67,6 +70,13 @@ impl Relay {
             self.subscribers[topic].retain(|&subscriber| subscriber != slot);
         }
         self.outputs.all[slot.index as usize] = Output::default();
+    }
+
+    /// Exchanges this turn's messages with the other nodes, if there are any.
+    pub(crate) fn replicate(&mut self) {
+        if let (Some(replica), Some(published)) = (&mut self.replica, &mut self.published) {
+            replica.turn(published, &mut self.outputs);
+        }
     }
 
     /// Lists a connection again, whose send has completed.
@@ -105,11 +115,11 @@ impl Relay {
     }
 
     fn handle(&mut self, slot: Slot, packet: &[u8]) -> Option<()> {
-        let body = &packet[2 + packet[1..].iter().position(|byte| byte & 0x80 == 0)?..];
         match packet[0] >> 4 {
             CONNECT => self.outputs.put(slot, &[0x20, 2, 0, 0]),
+            PUBLISH if let Some(replica) = &mut self.replica => replica.publish(slot, packet, &mut self.outputs)?,
             PUBLISH => {
-                let (name, rest) = split_string(body)?;
+                let (name, rest) = split_publish(packet)?;
                 if packet[0] & 0b110 != 0 {
                     let &[high, low] = rest.first_chunk()?;
                     self.outputs.put(slot, &[0x40, 2, high, low]);
@@ -122,10 +132,14 @@ impl Relay {
             }
             PUBACK => {}
             SUBSCRIBE => {
-                let (&[high, low], filters) = body.split_first_chunk()?;
+                let (&[high, low], filters) = body_of(packet)?.split_first_chunk()?;
                 let (name, options) = split_string(filters)?;
-                let topic = self.topic_of(slot, name);
-                self.subscribers[topic].push(slot);
+                if let Some(replica) = &mut self.replica {
+                    replica.subscribe(slot, name);
+                } else {
+                    let topic = self.topic_of(slot, name);
+                    self.subscribers[topic].push(slot);
+                }
                 self.outputs.put(slot, &[0x90, 3, high, low, *options.first()?]);
             }
             PINGREQ => self.outputs.put(slot, &[0xD0, 0]),
@@ -143,6 +157,15 @@ impl Relay {
             })
         })
     }
+}
+
+fn body_of(packet: &[u8]) -> Option<&[u8]> {
+    packet.get(2 + packet[1..].iter().position(|byte| byte & 0x80 == 0)?..)
+}
+
+/// The topic of a PUBLISH, and what follows it.
+pub(crate) fn split_publish(packet: &[u8]) -> Option<(&[u8], &[u8])> {
+    split_string(body_of(packet)?)
 }
 
 /// Splits off a string with its length in front.
