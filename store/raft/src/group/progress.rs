@@ -53,8 +53,8 @@ pub(super) enum Sparing {
     No,
     /// From its next entry up to this one.
     Through(Index),
-    /// They leave at the end of the turn.
-    Released,
+    /// They leave as soon as the peer has room. Until this one has left, nothing is withheld again.
+    Released(Index),
 }
 
 /// The replication state of one peer.

@@ -26,9 +26,8 @@ impl Group {
         let State::Leader(leader) = &mut self.state else { return };
         let (last, members) = (self.log.last().index, self.members.current());
         let is_settled = |peer: &Progress| match peer.sparing {
-            Sparing::No => peer.next > last,
+            Sparing::No | Sparing::Released(_) => peer.next > last,
             Sparing::Through(counted) => counted == last && self.log.committed() == last && leader.transfer.is_none(),
-            Sparing::Released => false,
         };
         if leader.peers.values().all(is_settled) {
             return;
@@ -43,15 +42,17 @@ impl Group {
         };
         let spared: SmallVec<NodeId, 4> = partners.candidates().filter(is_fit).skip(members.voters.len() / 2).collect();
         for (&node, peer) in &mut leader.peers {
-            if !spared.contains(&node) || peer.sparing == Sparing::Released || peer.next > last {
+            if !spared.contains(&node) || peer.next > last {
                 peer.sparing = Sparing::No;
                 continue;
             }
-            let counted = if let Sparing::Through(counted) = peer.sparing {
-                counted
-            } else {
-                partners.begin_withholding(self.now, node, self.identity.range);
-                peer.next.previous()
+            let counted = match peer.sparing {
+                Sparing::Through(counted) => counted,
+                Sparing::Released(through) if peer.next <= through => continue,
+                Sparing::No | Sparing::Released(_) => {
+                    partners.begin_withholding(self.now, node, self.identity.range);
+                    peer.next.previous()
+                }
             };
             partners.count_withheld(node, self.log.cost_after(counted), self.config.spared_bytes_max);
             peer.sparing = Sparing::Through(last);
@@ -76,9 +77,9 @@ impl Group {
     pub(crate) fn release(&mut self, peer: NodeId) {
         if !self.is_planted(Mutation::SpareForEver)
             && let Some(peer) = self.leader_state().and_then(|leader| leader.peers.get_mut(&peer))
-            && peer.is_spared()
+            && let Sparing::Through(counted) = peer.sparing
         {
-            peer.sparing = Sparing::Released;
+            peer.sparing = Sparing::Released(counted);
         }
     }
 
@@ -94,7 +95,11 @@ impl Group {
     /// The last entry that every spared peer has been sent. Without the later ones, it would need a snapshot.
     pub(super) fn sent_to_spared(&self) -> Option<Index> {
         let State::Leader(leader) = &self.state else { return None };
-        let spared = leader.peers.values().filter(|peer| peer.sparing != Sparing::No);
+        let spared = leader.peers.values().filter(|peer| match peer.sparing {
+            Sparing::No => false,
+            Sparing::Through(_) => true,
+            Sparing::Released(through) => peer.next <= through,
+        });
         spared.map(|peer| peer.next.previous()).min()
     }
 }

@@ -144,6 +144,24 @@ fn the_bytes_of_all_ranges_together_end_the_wait() {
 }
 
 #[test]
+fn a_turn_ends_although_two_spared_followers_have_no_room_for_what_is_released() {
+    let mut cluster = Cluster::new(1, &[1, 1, 1, 9, 9]);
+    let now = cluster.now;
+    cluster.lead(RANGES[0]).propose(now, &[0]).expect("it leads");
+    cluster.step();
+    // So the two are released in turn.
+    cluster.lead(RANGES[0]).release(NodeId(3));
+    let (now, entry) = (cluster.now, alloc::vec![0; Config::DEFAULT.inflight_bytes_max / 4]);
+    for _ in 0..6 {
+        cluster.lead(RANGES[0]).propose(now, &entry).expect("it leads");
+    }
+    cluster.step();
+    for spared in [NodeId(3), NodeId(4)] {
+        assert_eq!(cluster.group(0, RANGES[0]).lag(spared), Some(7), "nothing is withheld again");
+    }
+}
+
+#[test]
 fn a_partner_that_is_slow_or_dead_delays_one_write_a_little() {
     for delay in [None, Some(500 * MS)] {
         let mut cluster = Cluster::new(1, &[1, 1, 3]);
