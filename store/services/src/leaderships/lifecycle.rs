@@ -72,12 +72,15 @@ pub(super) struct Lifecycle {
     find_tenant: FindTenant,
     fatal: Fatal,
     cells: Arc<StorageCells>,
+    /// As the cells said at the last [`Self::open_next`]. Timeouts are cached, so no other thread may move them.
+    lacks_settings: bool,
 }
 
 impl Lifecycle {
     pub(super) fn new(layout: &Layout, find_tenant: FindTenant, fatal: Fatal, cells: Arc<StorageCells>) -> Self {
         let stages = layout.local_ranges().map(|_| Stage::Following).collect();
-        Self { stages, loaded: SmallSet::default(), opening_routes: 0, find_tenant, fatal, cells }
+        let lacks_settings = cells.lacks_settings();
+        Self { stages, loaded: SmallSet::default(), opening_routes: 0, find_tenant, fatal, cells, lacks_settings }
     }
 
     pub(super) fn ranges_led(&self, layout: Layout) -> impl Iterator<Item = RangeIdx> {
@@ -151,11 +154,12 @@ impl Lifecycle {
 
     /// Whether a range is loaded, there is room for its routes, and the settings of its tenants are known.
     pub(super) fn can_open(&self) -> bool {
-        !self.loaded.is_empty() && self.opening_routes < OPENING_ROUTES_MAX && !self.cells.lacks_settings()
+        !self.loaded.is_empty() && self.opening_routes < OPENING_ROUTES_MAX && !self.lacks_settings
     }
 
     /// Returns the term and the table of the next range that can open. Call [`Self::await_routes`] next.
     pub(super) fn open_next(&mut self, cx: &Context, now: Instant) -> Option<(u64, InboxTable, Vec<InboxEffect>)> {
+        self.lacks_settings = self.cells.lacks_settings();
         let range = if self.can_open() { self.loaded.pop_first()? } else { return None };
         let stage = &mut self.stages[cx.layout.local(range)];
         let Stage::Loaded { term, loader } = std::mem::take(stage) else {

@@ -53,6 +53,7 @@ impl RangeServices {
 
     /// Access rules or queues have changed.
     pub fn set_policy(&mut self, policy: Policy) {
+        self.turn.is_touched = true;
         self.cx.policy = Some(policy);
     }
 
@@ -64,6 +65,7 @@ impl RangeServices {
 
     /// Tenant settings and quotas have changed.
     pub fn set_tenant(&mut self, tenant: Arc<TenantCtx>) {
+        self.turn.is_touched = true;
         self.dict.set_tenant(&tenant);
         self.cx.tenants.set(tenant);
     }
@@ -77,6 +79,7 @@ impl RangeServices {
     /// Sets the shard's memory budget. The match cache, the backlogs that are being delivered, the retained payloads
     /// and the write buffers each keep to a part of it.
     pub fn set_memory_budget(&mut self, bytes: u64) {
+        self.turn.is_touched = true;
         self.inbox.set_memory_budget(bytes);
         self.jobs.dispatchers.set_memory_budget(bytes);
         self.dist.table.set_memory_budget(bytes);

@@ -28,12 +28,14 @@ impl RangeServices {
     /// A QoS 1 or 2 message has missed the subscribers on a node that have the filter with this
     /// [name](bifro_core::absence::filter_name). None stands for any filter.
     pub fn note_missed(&mut self, now: Instant, node: NodeIdx, name: Option<u64>) {
+        self.turn.is_touched = true;
         self.absences.note_filter(&mut self.cx, now, node, name);
     }
 
     /// Messages were routed without a node that the next [`Self::set_nodes`] brings back. Returns true if the services
     /// tell the node what it has missed. Publishers then do not wait for its links.
     pub fn pass_over(&mut self, now: Instant, node: NodeIdx) -> bool {
+        self.turn.is_touched = true;
         let is_noted = self.absences.pass_over(now, node);
         if is_noted {
             self.leases.pass_over(now, node);

@@ -137,6 +137,21 @@ fn a_route_outlives_the_leadership() {
 }
 
 #[test]
+fn a_range_opens_at_the_next_timeout_after_another_thread_has_fetched_the_settings() {
+    let mut alone = Alone::new();
+    alone.storage.cells().set_lacks_settings(true);
+    alone.run_until_idle();
+    let due_at = alone.services.next_timeout().expect("the balancer runs from time to time");
+    alone.storage.cells().set_lacks_settings(false);
+    assert_eq!(alone.services.next_timeout(), Some(due_at));
+    assert!(!alone.services.cluster().are_ranges_led);
+    alone.services.handle_timeout(due_at);
+    alone.now = alone.now.max(due_at);
+    alone.run_until_idle();
+    assert!(alone.services.cluster().are_ranges_led);
+}
+
+#[test]
 fn other_nodes_are_told_again_and_again_while_broadcasts_wait() {
     let mut alone = Alone::linked();
     alone.broadcast(1, None);
