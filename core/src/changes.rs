@@ -150,7 +150,7 @@ impl Changes {
     /// Makes room for about `bytes` more, so that a large record does not grow the buffer step by step.
     #[inline]
     pub fn reserve(&mut self, bytes: usize) {
-        self.bytes.reserve(USUAL_BYTES.max(bytes));
+        self.bytes.reserve(bytes.max(USUAL_BYTES.saturating_sub(self.bytes.len())));
     }
 
     /// Sets a key to what `value` appends. `fresh` claims that the key is absent.
@@ -248,12 +248,14 @@ impl Changes {
     }
 }
 
+#[inline]
 fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], RecordError> {
     let (head, tail) = rest.split_first_chunk::<N>().ok_or(RecordError::Truncated)?;
     *rest = tail;
     Ok(*head)
 }
 
+#[inline]
 fn read<'a>(rest: &mut &'a [u8]) -> Result<Change<'a>, RecordError> {
     let [kind] = array(rest)?;
     let len = u16::from_le_bytes(array(rest)?);

@@ -37,7 +37,9 @@ impl<T: Empty> Sparse<T> {
     /// Frees the value if it is empty.
     #[inline]
     pub fn trim(&mut self) {
-        self.0.take_if(|value| value.is_empty());
+        if self.0.as_ref().is_some_and(|value| value.is_empty()) {
+            self.0 = None;
+        }
     }
 
     /// Whether it takes memory.

@@ -157,10 +157,9 @@ impl Calendar {
 /// code, and costs a tenth of a busy broker's CPU time.
 #[inline]
 pub fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        (one, other) => one.or(other),
-    }
+    // `None` wraps around to the highest number. So a chain of calls needs no branch.
+    let rank = |at: Option<Instant>| at.map_or(0, |at| at.0.get()).wrapping_sub(1);
+    NonZeroU64::new(rank(one).min(rank(other)).wrapping_add(1)).map(Instant)
 }
 
 #[cfg(test)]
@@ -175,6 +174,14 @@ mod tests {
         assert_eq!(Instant::from_micros(5) - Duration::from_secs(1), Instant::default());
         assert_eq!(Instant::from_micros(5) + Duration::MAX, Instant::NEVER);
         assert_eq!(size_of::<Option<Instant>>(), 8);
+    }
+
+    #[test]
+    fn any_deadline_is_earlier_than_none() {
+        let all = [Some(Instant::default()), Some(Instant::from_micros(1)), Some(Instant::NEVER), None];
+        for (at, &first) in all.iter().enumerate() {
+            assert!(all[at..].iter().all(|&later| [earlier(first, later), earlier(later, first)] == [first; 2]));
+        }
     }
 
     #[test]

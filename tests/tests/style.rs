@@ -224,8 +224,9 @@ fn names_say_what_things_are() {
         name.contains("Manager") || name.ends_with("Impl") || name.ends_with("Helper")
     };
     assert_none(&all_lines_where(vague_type), "types must be named for what they do");
-    // `get` and `get_mut` are what the standard library calls a look-up.
-    let getter = |line: &str| function_name(line).is_some_and(|name| name.starts_with("get_") && name != "get_mut");
+    // `get` and `get_mut` are what the standard library calls a look-up. A trait of Protobuf dictates the others.
+    let is_given = |name: &str| ["get_mut", "get_cached_size", "get_unknown_fields"].contains(&name);
+    let getter = |line: &str| function_name(line).is_some_and(|name| name.starts_with("get_") && !is_given(name));
     assert_none(&all_lines_where(getter), "getters are named for what they return");
 }
 

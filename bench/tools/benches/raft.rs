@@ -58,7 +58,11 @@ impl Cluster {
                 for (to, batch) in self.nodes[at].take_batches() {
                     idle = false;
                     let from = NodeId(at as u64);
-                    self.nodes[to.0 as usize].handle_batch(now, from, batch, &mut Vec::new());
+                    let multi = &mut self.nodes[to.0 as usize];
+                    for (range, message) in batch {
+                        multi.handle_message(now, from, range, message).expect("all nodes have the group");
+                    }
+                    multi.end_batch(now, from);
                 }
             }
             if idle {

@@ -119,15 +119,14 @@ pub(crate) fn of_own_disk(history: &History, others: impl Iterator<Item = Pulse>
     if history.sync_stalls.recur() && median(writers.map(|pulse| pulse.has_sync_stalls)) == Some(false) {
         return Some(Cause::SlowDisk(millis(history.last_sync_stall)));
     }
-    let (own, usual) = (history.pulse().sync_ms?, median(others.filter_map(|pulse| pulse.sync_ms))?);
+    let (own, usual) = (history.pulse.sync_ms?, median(others.filter_map(|pulse| pulse.sync_ms))?);
     (own >= millis(SYNC_SLOW) && u32::from(own) >= u32::from(usual) * OUTLIER_FACTOR).then_some(Cause::SlowDisk(own))
 }
 
 /// Whether this node is short of CPU time. Probes miss pauses that are frequent but short.
 pub(crate) fn of_own_quota(history: &History, others: impl Iterator<Item = Pulse>) -> Option<Cause> {
     let usual = median(others.map(|pulse| pulse.paused_rounds))?;
-    (history.pulse().paused_rounds >= PAUSED_ROUNDS.max(usual.saturating_mul(OUTLIER_FACTOR)))
-        .then_some(Cause::CpuLimit)
+    (history.pulse.paused_rounds >= PAUSED_ROUNDS.max(usual.saturating_mul(OUTLIER_FACTOR))).then_some(Cause::CpuLimit)
 }
 
 /// The middle value, or the greater of the two in the middle.

@@ -489,7 +489,7 @@ impl Monitor {
     fn send(&mut self, to: Process, author: Process) {
         let Some(member) = self.roster.members.get(&to).filter(|_| self.roster.has_report(author)) else { return };
         let (report, wants_report) = (self.roster.reports[&author].clone(), !self.roster.has_report(to));
-        let message = Message { from: self.process(), pulse: self.history.pulse(), report, wants_report };
+        let message = Message { from: self.process(), pulse: self.history.pulse, report, wants_report };
         self.effects.push_back(Effect::Send(member.announcement.address, message));
     }
 }

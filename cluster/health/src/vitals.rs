@@ -39,6 +39,8 @@ pub struct Vitals {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) last: Vitals,
+    /// What the other nodes are told of them.
+    pub(crate) pulse: Pulse,
     /// For each shard, the rounds since its last turn.
     still_rounds: Vec<u32>,
     /// The mean time of the syncs that ended in each round, newest first.
@@ -76,6 +78,7 @@ impl History {
         let bytes_per_s = vitals.traffic_bytes.saturating_sub(self.last.traffic_bytes) as f64 / round.as_secs_f64();
         self.busy = self.busy << 1 | u32::from(bytes_per_s >= BUSY_BYTES_PER_S);
         self.last = vitals;
+        self.pulse = self.sum_up();
     }
 
     /// The shard that has not turned for the longest time, and for how many rounds.
@@ -83,7 +86,7 @@ impl History {
         (0..).zip(self.still_rounds.iter().copied()).max_by_key(|&(_, rounds)| rounds).unwrap_or_default()
     }
 
-    pub(crate) fn pulse(&self) -> Pulse {
+    fn sum_up(&self) -> Pulse {
         let (shard, rounds) = self.stillest();
         let syncs = self.syncs.iter().flatten().copied();
         // Any disk has a slow sync now and then.

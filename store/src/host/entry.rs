@@ -1,10 +1,11 @@
 //! The encoding of Raft entries and small records, in the log and in frames. Input comes from a disk or a peer, so
 //! decoders return `None` if it is malformed.
 
-use crate::wal::{Record, WalEntry};
+use crate::wal::{Appended, Record, WalEntry};
 use bifro_core::ids::NodeId;
 use bifro_raft::{Entry, EntryKind, HardState, Index, LogId, Membership, SnapshotMeta, Term};
 use bytes::Buf;
+use std::borrow::Cow;
 
 /// The id of the entry that precedes the log's first entry, after compaction.
 pub(super) const LOG_START: Record = Record(1);
@@ -14,8 +15,10 @@ const DATA: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
 /// Encodes an entry for the log as term, kind and content. The log adds the index.
-pub(super) fn to_wal(entry: &Entry) -> WalEntry {
-    with_parts(entry, |parts| WalEntry::of_parts(entry.id.index.0, parts))
+#[inline]
+pub(super) fn to_wal(entry: &Entry) -> Appended {
+    let content = if let EntryKind::Data(data) = &entry.kind { data.clone() } else { content_of(entry).into() };
+    Appended::shared(entry.id.index.0, head_of(entry), content)
 }
 
 pub(super) fn from_wal(entry: &WalEntry) -> Option<Entry> {
@@ -24,21 +27,31 @@ pub(super) fn from_wal(entry: &WalEntry) -> Option<Entry> {
 
 /// Appends the index of an entry, the length of its log encoding in four bytes, and that encoding.
 pub(super) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
-    with_parts(entry, |parts| {
-        let length = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>());
-        out.extend_from_slice(&entry.id.index.0.to_le_bytes());
-        out.extend_from_slice(&length.expect("an entry has far less than 4 GiB").to_le_bytes());
-        parts.iter().for_each(|part| out.extend_from_slice(part));
-    });
+    let (head, content) = (head_of(entry), content_of(entry));
+    let length = u32::try_from(head.len() + content.len()).expect("an entry has far less than 4 GiB");
+    out.extend_from_slice(&entry.id.index.0.to_le_bytes());
+    out.extend_from_slice(&length.to_le_bytes());
+    out.extend_from_slice(&head);
+    out.extend_from_slice(&content);
 }
 
-fn with_parts<T>(entry: &Entry, take: impl FnOnce(&[&[u8]]) -> T) -> T {
-    let (kind, content) = match &entry.kind {
-        EntryKind::Noop => (NOOP, &[][..]),
-        EntryKind::Data(data) => (DATA, &data[..]),
-        EntryKind::Membership(membership) => (MEMBERSHIP, &write_membership(Vec::new(), membership)[..]),
-    };
-    take(&[&entry.id.term.0.to_le_bytes(), &[kind], content])
+/// The term and the kind.
+fn head_of(entry: &Entry) -> [u8; 9] {
+    let mut head = [match entry.kind {
+        EntryKind::Noop => NOOP,
+        EntryKind::Data(_) => DATA,
+        EntryKind::Membership(_) => MEMBERSHIP,
+    }; 9];
+    head[..8].copy_from_slice(&entry.id.term.0.to_le_bytes());
+    head
+}
+
+fn content_of(entry: &Entry) -> Cow<'_, [u8]> {
+    match &entry.kind {
+        EntryKind::Noop => Cow::Borrowed(&[]),
+        EntryKind::Data(data) => Cow::Borrowed(data),
+        EntryKind::Membership(membership) => write_membership(Vec::new(), membership).into(),
+    }
 }
 
 /// Decodes the entry at `index`. `bytes` must be exactly its log encoding.
@@ -165,7 +178,7 @@ mod tests {
     #[test]
     fn entries_and_records_are_read_as_they_were_written_and_nothing_else_is() {
         for entry in entries() {
-            let wal = to_wal(&entry);
+            let wal = WalEntry::from(&to_wal(&entry));
             assert_eq!(from_wal(&wal), Some(entry.clone()));
             let cut = WalEntry::new(wal.index(), &wal.payload()[..8]);
             assert_eq!(from_wal(&cut), None, "{entry:?} without its kind");

@@ -2,12 +2,44 @@
 //! below.
 
 use smallvec::SmallVec;
+use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 /// The keys of sessions and messages are inside the map's nodes, so a search follows no pointers.
-type Key = SmallVec<u8, 24>;
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Key(SmallVec<u8, 24>);
+
+impl Ord for Key {
+    /// The order of slices. Most keys differ within a few words, and then `memcmp` would cost three times more.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let (mut one, mut other) = (&*self.0, &*other.0);
+        while let Some(((word, rest), (other_word, other_rest))) =
+            one.split_first_chunk().zip(other.split_first_chunk())
+        {
+            if word != other_word {
+                return u64::from_be_bytes(*word).cmp(&u64::from_be_bytes(*other_word));
+            }
+            (one, other) = (rest, other_rest);
+        }
+        one.iter().cmp(other)
+    }
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        &self.0
+    }
+}
 
 /// The state of a key in a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +71,7 @@ fn cost(key: &[u8], slot: &Slot) -> usize {
 impl WriteBuffer {
     /// Sets a key. `below` says whether a lower layer may have it.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], below: bool) {
-        let slot = self.slots.entry(Key::from(key));
+        let slot = self.slots.entry(Key(key.into()));
         let covers = match &slot {
             Entry::Occupied(old) => {
                 self.bytes -= cost(key, old.get());
@@ -53,7 +85,7 @@ impl WriteBuffer {
 
     /// Deletes a key. True if it annihilated a put.
     pub(super) fn delete(&mut self, key: &[u8], below: bool) -> bool {
-        let slot = match self.slots.entry(Key::from(key)) {
+        let slot = match self.slots.entry(Key(key.into())) {
             Entry::Occupied(old) => {
                 self.bytes -= cost(key, old.get());
                 if matches!(old.get(), Slot::Put { covers: false, .. }) {
@@ -83,7 +115,7 @@ impl WriteBuffer {
         let void = to.is_some_and(|to| to <= from);
         let bounds = (Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded));
         let range = (!void).then(|| self.slots.range::<[u8], _>(bounds));
-        range.into_iter().flatten().map(|(key, slot)| (&**key, slot.value()))
+        range.into_iter().flatten().map(|(key, slot)| (&*key.0, slot.value()))
     }
 
     /// Approximate memory use.
@@ -109,6 +141,18 @@ impl Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn keys_have_the_order_of_their_bytes(
+            common in prop::collection::vec(any::<u8>(), 0..30),
+            ends in prop::array::uniform2(prop::collection::vec(0..3_u8, 0..12)),
+        ) {
+            let [one, other] = ends.map(|end| [&common[..], &end].concat());
+            prop_assert_eq!(Key(one[..].into()).cmp(&Key(other[..].into())), one.cmp(&other));
+        }
+    }
 
     #[test]
     fn a_put_and_its_delete_annihilate_only_if_nothing_lies_below() {

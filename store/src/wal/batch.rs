@@ -1,5 +1,6 @@
 //! What a shard hands to the log in one turn.
 
+use super::appended::Appended;
 use protobuf::well_known_types::BytesValue;
 use smallvec::SmallVec;
 use std::fmt;
@@ -45,13 +46,7 @@ pub struct WalEntry(pub(super) BytesValue);
 impl WalEntry {
     /// Copies the payload.
     pub fn new(index: u64, payload: &[u8]) -> Self {
-        Self::of_parts(index, &[payload])
-    }
-
-    /// Copies the payload, which is these parts one after the other.
-    pub fn of_parts(index: u64, parts: &[&[u8]]) -> Self {
-        let bytes = parts.iter().map(|part| part.len()).sum();
-        Self::written(index, bytes, |out| parts.iter().for_each(|part| out.extend_from_slice(part)))
+        Self::written(index, payload.len(), |out| out.extend_from_slice(payload))
     }
 
     /// The payload is what `write` appends, about `bytes` in all.
@@ -98,7 +93,7 @@ pub(super) fn index_of(message: &BytesValue) -> u64 {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Operation {
     /// Entries with consecutive indexes; what the log has from the first of them on is replaced.
-    Append { group: GroupId, entries: SmallVec<BytesValue, 1>, bytes: usize },
+    Append { group: GroupId, entries: SmallVec<Appended, 1>, bytes: usize },
     /// A record is set.
     Put { group: GroupId, record: Record, value: Vec<u8> },
     /// Drops the entries below `first_kept`.
@@ -131,12 +126,12 @@ impl WalBatch {
     ///
     /// # Panics
     /// If the indexes are not consecutive.
-    pub fn append(&mut self, group: GroupId, entries: impl IntoIterator<Item = WalEntry>) {
-        let entries: SmallVec<BytesValue, 1> = entries.into_iter().map(|entry| entry.0).collect();
-        let Some(first) = entries.first().map(index_of) else { return };
-        let consecutive = entries.iter().zip(first..).all(|(entry, index)| index_of(entry) == index);
+    pub fn append(&mut self, group: GroupId, entries: impl IntoIterator<Item: Into<Appended>>) {
+        let entries: SmallVec<Appended, 1> = entries.into_iter().map(Into::into).collect();
+        let Some(first) = entries.first().map(Appended::index) else { return };
+        let consecutive = entries.iter().zip(first..).all(|(entry, index)| entry.index() == index);
         assert!(consecutive, "the entries of an append follow each other");
-        let bytes: usize = entries.iter().map(|entry| entry.value.len() + ENTRY_BYTES).sum();
+        let bytes: usize = entries.iter().map(|entry| entry.len() + ENTRY_BYTES).sum();
         self.bytes += bytes + STEP_BYTES;
         self.steps.push(Operation::Append { group, entries, bytes });
     }

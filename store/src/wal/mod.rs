@@ -21,6 +21,7 @@
 //!
 //! `cargo run --release -p bifro-tools --bin storage` measures it.
 
+mod appended;
 mod batch;
 mod config;
 mod error;
@@ -42,6 +43,7 @@ mod sums;
 mod tail;
 mod writer;
 
+pub use appended::Appended;
 pub use batch::{GroupId, Record, WalBatch, WalEntry};
 pub use config::{Durability, SpaceProbe, SyncProbe, WalConfig};
 pub use error::{OpenError, WalError, is_full};

@@ -16,7 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// How the engine finds the index of an entry.
+/// How the engine finds the index of an entry that it reads.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Framing;
 

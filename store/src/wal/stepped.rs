@@ -3,6 +3,7 @@
 //! A write takes all queued batches, and is durable when it finishes. A crash in between loses them all, or keeps a
 //! prefix that the simulator chooses. Each batch is atomic, like a record of the real log.
 
+use super::appended::Appended;
 use super::batch::{GroupId, Operation, Record, WalBatch, WalEntry, index_of};
 use super::config::WalConfig;
 use super::error::WalError;
@@ -90,12 +91,12 @@ impl Group {
         first..first + self.entries.len() as u64
     }
 
-    fn append(&mut self, entries: SmallVec<BytesValue, 1>) {
-        let (from, held) = (index_of(&entries[0]), self.indexes());
+    fn append(&mut self, entries: SmallVec<Appended, 1>) {
+        let (from, held) = (entries[0].index(), self.indexes());
         let fits = held.is_empty() || (held.start..=held.end).contains(&from);
         assert!(fits, "no append is ever refused here, so none leaves a hole: {from} after {held:?}");
         self.entries.truncate((from - held.start) as usize);
-        self.entries.extend(entries);
+        self.entries.extend(entries.iter().map(|entry| WalEntry::from(entry).0));
     }
 }
 

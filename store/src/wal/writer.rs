@@ -4,12 +4,13 @@
 //! It knows the span of every group's log, since the engine would panic on a hole: a batch is checked against the spans
 //! as it is merged, and spans that a failed write had changed are put back.
 
+use super::appended::Appended;
 use super::batch::{GroupId, Operation};
 use super::config::Durability;
 use super::error::{WalError, is_no_space};
 use super::manifest::Manifest;
 use super::port::{Mailbox, Taken, WalEvent};
-use super::shared::{Framing, Log, Shared};
+use super::shared::{Log, Shared};
 use super::space::{Space, SpaceGauge};
 use super::spans::Spans;
 use raft_engine::{Command, LogBatch};
@@ -284,14 +285,14 @@ fn add_step(
 ) -> Option<(GroupId, u64, WalError)> {
     match step {
         Operation::Append { group, entries, bytes } => {
-            let from = super::batch::index_of(&entries[0]);
+            let from = entries[0].index();
             let verdict = if spans.fits(*group, from) { admit(*bytes) } else { Err(WalError::Hole { from }) };
             if let Err(error) = verdict {
                 spans.refuse(*group, from);
                 return Some((*group, from, error));
             }
             spans.append(*group, from, entries.len() as u64);
-            let added = merged.add_entries::<Framing>(group.0, entries);
+            let added = merged.add_entries::<Appended>(group.0, entries);
             added.expect("a write is far below the engine's limit of 2 GiB, and encoding into memory does not fail");
         }
         Operation::Put { group, record, value } => {

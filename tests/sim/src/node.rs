@@ -171,14 +171,16 @@ impl Node {
         let released = is_released_by(&batch);
         let leaders: Vec<(RangeId, Term)> = leader_terms(&batch).collect();
         self.running().replicas.values_mut().for_each(|replica| replica.promise.begin_turn(released));
-        let mut refused = Vec::new();
-        self.running().multi.handle_batch(now, from, batch, &mut refused);
-        for refusal in refused {
+        let multi = &mut self.running().multi;
+        let refuse = |(range, message)| Some((range, multi.handle_message(now, from, range, message).err()?));
+        let refused = Vec::from_iter(batch.into_iter().filter_map(refuse));
+        multi.end_batch(now, from);
+        for (range, refusal) in refused {
             match refusal {
-                Undelivered::Violation { range, violation } => {
+                Undelivered::Violation(violation) => {
                     panic!("{} to {} in {range}: {violation:?}", from, self.id())
                 }
-                Undelivered::NoReplica { range, message } => {
+                Undelivered::NoReplica(message) => {
                     // A leader has made this node a member, or a candidate needs its vote.
                     let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
                     if !(asks || message.body.is_from_leader()) || self.running().is_removing.contains(&range) {

@@ -26,6 +26,7 @@ impl Group {
         }
         self.count_own_vote();
         self.advance_commit();
+        self.evict();
     }
 
     /// Reports that the log refused the entries from `first` on, for lack of space. The next turn issues them again in

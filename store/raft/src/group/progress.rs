@@ -149,6 +149,14 @@ impl Progress {
         matches!(self.sparing, Sparing::Through(_))
     }
 
+    /// Whether it streams, and is owed nothing of a log that ends at `last`. That is so for most peers in most turns.
+    #[inline]
+    pub(super) fn needs_nothing(&self, last: Index, members_since: Index) -> bool {
+        let is_served = self.is_spared() || self.next > last;
+        let is_informed = !self.in_doubt && self.commit_sent >= members_since;
+        is_served && is_informed && matches!(self.mode, Mode::Stream) && self.catch_up.is_none()
+    }
+
     pub(super) const fn is_behind(&self) -> bool {
         self.catch_up.is_some() || matches!(self.mode, Mode::Snapshot(_))
     }

@@ -36,7 +36,10 @@ pub(super) struct Sender<'a> {
 impl Group {
     /// Sends each peer its missing entries, unless it is spared, and as far as flow control allows.
     pub(super) fn replicate(&mut self) {
-        if self.quiet || !matches!(self.state, State::Leader(_)) {
+        let State::Leader(leader) = &self.state else { return };
+        let (last, members_since) = (self.log.last().index, self.members.since());
+        let has_plans = leader.beat || leader.needs_probe_round || leader.transfer.is_some();
+        if self.quiet || !has_plans && leader.peers.values().all(|peer| peer.needs_nothing(last, members_since)) {
             return;
         }
         self.transfer_if_ready();
@@ -48,7 +51,7 @@ impl Group {
             sender.round = leader.round;
         }
         for (to, peer) in &mut leader.peers {
-            if !quiesces && !sender.has_nothing_for(peer) {
+            if !quiesces && !peer.needs_nothing(last, members_since) {
                 sender.replicate_to(*to, peer);
             }
             if sends_heartbeats {
@@ -169,13 +172,6 @@ impl Sender<'_> {
     fn begin_catch_up(&mut self, node: NodeId, peer: &mut Progress, missed: Index) {
         peer.catch_up = Some(CatchUp { missed, is_ending: false });
         self.events.push(Effect::Behind { peer: node });
-    }
-
-    /// Whether a peer streams, and needs nothing in this turn. That is so for most peers in most turns.
-    fn has_nothing_for(&self, peer: &Progress) -> bool {
-        let is_served = peer.is_spared() || peer.next > self.log.last().index;
-        let is_informed = !peer.in_doubt && peer.commit_sent >= self.members_since;
-        is_served && is_informed && peer.mode == Mode::Stream && peer.catch_up.is_none()
     }
 
     /// Sends a peer what its mode allows.

@@ -66,19 +66,9 @@ impl Member {
 pub enum Undelivered {
     /// There is no such replica. If the sender is a leader or candidate, the host creates one, from the tombstone if
     /// any, because the node may have become a member whose vote is needed.
-    NoReplica {
-        /// The group.
-        range: RangeId,
-        /// The undelivered message.
-        message: Message,
-    },
+    NoReplica(Message),
     /// The peer broke the protocol.
-    Violation {
-        /// The group.
-        range: RangeId,
-        /// The violation.
-        violation: Violation,
-    },
+    Violation(Violation),
 }
 
 impl Multi {
@@ -121,34 +111,40 @@ impl Multi {
         Some(self.groups.get_mut(&range)?.touch(&mut self.touched))
     }
 
-    /// Handles a batch from a peer. Appends undeliverable messages to `refused`.
-    pub fn handle_batch(
+    /// Handles a message from a peer. Call [`Multi::end_batch`] after those that have come together.
+    ///
+    /// # Errors
+    /// If the message is not delivered.
+    #[inline]
+    pub fn handle_message(
         &mut self,
         now: Instant,
         from: NodeId,
-        batch: impl IntoIterator<Item = (RangeId, Message)>,
-        refused: &mut Vec<Undelivered>,
-    ) {
-        for (range, message) in batch {
-            match self.input(range) {
-                None => refused.push(Undelivered::NoReplica { range, message }),
-                Some(group) => {
-                    if let Err(violation) = group.handle_message(now, from, message) {
-                        refused.push(Undelivered::Violation { range, violation });
-                    }
-                }
-            }
+        range: RangeId,
+        message: Message,
+    ) -> Result<(), Undelivered> {
+        match self.input(range) {
+            None => Err(Undelivered::NoReplica(message)),
+            Some(group) => group.handle_message(now, from, message).map_err(Undelivered::Violation),
         }
+    }
+
+    /// Measures how long a peer has taken for the answers that have just been handled.
+    pub fn end_batch(&mut self, now: Instant, from: NodeId) {
         let fate = |range, last| self.groups.get(&range).map_or(Fate::Void, |member| member.group.fate(from, last));
         self.partners.note_answers(now, from, fate);
     }
 
     /// A group's write has been synced. Unknown groups are ignored: they were removed meanwhile.
     pub fn handle_durable(&mut self, now: Instant, range: RangeId, write: WriteId) {
-        if let Some(group) = self.input(range) {
-            group.handle_durable(now, write);
-            self.outbox.handle_durable(range, write);
+        let Some(member) = self.groups.get_mut(&range) else { return };
+        let before = (member.group.role(), member.group.committed());
+        member.group.handle_durable(now, write);
+        // Most writes only release a follower's answer, or wait for one. The group needs no turn then.
+        if (member.group.role(), member.group.committed()) != before || member.group.has_appliable() {
+            member.touch(&mut self.touched);
         }
+        self.outbox.handle_durable(range, write);
     }
 
     /// As [`Group::handle_applied`], but the group needs no turn unless it has more entries to hand out.

@@ -62,7 +62,11 @@ impl Cluster {
         let now = self.now + MS;
         self.now = now;
         for (_, from, to, batch) in self.mail.extract_if(.., |(at, ..)| *at <= now) {
-            self.nodes[to.0 as usize].handle_batch(now, from, batch, &mut Vec::new());
+            let multi = &mut self.nodes[to.0 as usize];
+            for (range, message) in batch {
+                multi.handle_message(now, from, range, message).expect("all nodes have the group");
+            }
+            multi.end_batch(now, from);
         }
         for (node, (multi, delay)) in self.nodes.iter_mut().zip(&self.delays).enumerate() {
             let Some(delay) = *delay else { continue };

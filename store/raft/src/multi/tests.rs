@@ -115,11 +115,14 @@ impl Cluster {
     fn deliver(&mut self, index: usize) {
         let now = self.now;
         let due = self.mail.extract_if(.., |(at, to, _, _)| *at <= now && *to == index).collect::<Vec<_>>();
-        let mut refused = Vec::new();
+        let multi = &mut self.nodes[index].multi;
         for (_, _, from, batch) in due {
-            self.nodes[index].multi.handle_batch(now, from, batch, &mut refused);
+            for (range, message) in batch {
+                let outcome = multi.handle_message(now, from, range, message);
+                assert_eq!(outcome, Ok(()), "seed {}: nobody breaks the protocol", self.seed);
+            }
+            multi.end_batch(now, from);
         }
-        assert_eq!(refused, [], "seed {}: nobody breaks the protocol", self.seed);
     }
 
     /// One write becomes durable.

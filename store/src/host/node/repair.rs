@@ -131,7 +131,7 @@ impl NodeDir {
             if range.is_local() {
                 // Old bundles may stay in the log. Behind an entry of the new term, the next repair ignores them.
                 let id = LogId { term: fenced.term, index: end.last.index.next() };
-                entries.push(to_wal(&Entry { id, kind: EntryKind::Data(without_horizon()) }));
+                entries.push((&to_wal(&Entry { id, kind: EntryKind::Data(without_horizon()) })).into());
             }
             let is_shared = repair.is_shared(range) || end.membership.members().iter().any(|node| *node != self.node());
             let state = if is_shared { fenced } else { HardState { removed: LogId::ZERO, ..fenced } };
@@ -224,7 +224,7 @@ mod tests {
 
     /// The last index that is kept of entries with these terms, indexes and holes before them.
     fn kept(found: &[(u64, u64, usize)], has_rivals: bool) -> u64 {
-        let entry = |term, index| to_wal(&Entry { id: LogId::new(term, index), kind: EntryKind::Noop });
+        let entry = |term, index| (&to_wal(&Entry { id: LogId::new(term, index), kind: EntryKind::Noop })).into();
         let found = found.iter().map(|&(term, index, holes)| (index, (entry(term, index), holes))).collect();
         continuation(&SnapshotMeta { last: LogId::new(2, 4), ..SnapshotMeta::default() }, found, has_rivals)
             .1

@@ -24,7 +24,7 @@ use crate::kv::KvShard;
 use crate::wal::WalEvent;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
-use bifro_raft::{Batch, Effect, Group, LogId, Message};
+use bifro_raft::{Effect, Group, LogId, Message};
 use std::sync::Arc;
 
 /// The replicas of one shard, owned by that shard. Only [`Host::recover`] and [`Host::for_each`] block, and they are
@@ -63,7 +63,6 @@ pub struct Host {
 struct Scratch {
     effects: Vec<(RangeId, Effect)>,
     messages: Vec<(NodeId, RangeId, Message)>,
-    batch: Batch,
     due: Vec<RangeId>,
     events: Vec<WalEvent>,
 }

@@ -171,7 +171,8 @@ impl Host {
     pub fn blob_stored(&mut self, now: Instant, range: RangeId, token: u64) {
         self.blobs.handle_stored(range, token);
         while let Some((from, message)) = self.blobs.pop_admitted(range) {
-            self.handle_batch(now, from, [(range, message)]);
+            self.deliver(now, from, range, message);
+            self.end_batch(now, from);
         }
     }
 

@@ -21,14 +21,13 @@ impl Host {
     /// Handles this host's share of a peer's frame: see [`Frame::split`]. Frames may be lost, delayed, reordered or
     /// duplicated. Call [`Host::end_turn`] later in the same turn.
     pub fn receive(&mut self, now: Instant, from: NodeId, Frame(parts): Frame) {
-        let mut batch = std::mem::take(&mut self.scratch.batch);
         for (range, part) in parts {
             match part {
                 Part::Raft(message) if self.lacks_room(range, &message.body) => {}
                 Part::Raft(message) => {
                     self.note_message(now, range, from, &message.body);
                     if let Some(message) = self.blobs.admit(range, from, message) {
-                        batch.push((range, message));
+                        self.deliver(now, from, range, message);
                     }
                 }
                 Part::Fetch { last, from: key } => {
@@ -62,8 +61,7 @@ impl Host {
                 }
             }
         }
-        self.handle_batch(now, from, batch.drain(..));
-        self.scratch.batch = batch;
+        self.end_batch(now, from);
     }
 
     /// Whether a message has changes for which a follower has no room.
@@ -85,24 +83,23 @@ impl Host {
         }
     }
 
-    pub(super) fn handle_batch(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        batch: impl IntoIterator<Item = (RangeId, Message)>,
-    ) {
-        let mut undelivered = Vec::new();
-        self.replicas.multi.handle_batch(now, from, batch, &mut undelivered);
-        for undelivered in undelivered {
-            match undelivered {
-                Undelivered::Violation { range, violation } => report_violation(range, from, violation),
-                Undelivered::NoReplica { range, message } => self.deliver_to_new(now, range, from, message),
-            }
+    /// Passes a message to its group. Call [`Self::end_batch`] after the last one.
+    #[inline]
+    pub(super) fn deliver(&mut self, now: Instant, from: NodeId, range: RangeId, message: Message) {
+        match self.replicas.multi.handle_message(now, from, range, message) {
+            Ok(()) => {}
+            Err(Undelivered::Violation(violation)) => report_violation(range, from, violation),
+            Err(Undelivered::NoReplica(message)) => self.deliver_to_new(now, range, from, message),
         }
+    }
+
+    pub(super) fn end_batch(&mut self, now: Instant, from: NodeId) {
+        self.replicas.multi.end_batch(now, from);
         self.carry_out(now);
     }
 
     /// Creates a replica for the message of a leader or candidate, because this node may have become a member.
+    #[cold]
     fn deliver_to_new(&mut self, now: Instant, id: RangeId, from: NodeId, message: Message) {
         if !message.body.is_from_leader() && !matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
             return;
@@ -236,9 +233,8 @@ impl Host {
         self.replicas.multi.group(range).is_some_and(Group::is_transferring)
     }
 
-    /// See [`Group::lag`]. `None` unless this node leads and `node` is a member that has
-    /// answered it and is not catching up. A silent node in a short log, or one that lacks a few large entries, would
-    /// look nearly up to date.
+    /// See [`Group::lag`]. `None` unless this node leads and `node` is a member that has answered it and is not
+    /// catching up. A silent node in a short log, or one that lacks a few large entries, would look nearly up to date.
     pub fn lag(&self, range: RangeId, node: NodeId) -> Option<u64> {
         let group = self.replicas.multi.group(range)?;
         group.lag(node).filter(|_| group.matched(node) > Some(Index::ZERO) && !group.is_behind(node))

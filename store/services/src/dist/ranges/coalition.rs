@@ -32,14 +32,23 @@ wire!(
 
 impl From<&Membership> for Replicas {
     fn from(members: &Membership) -> Self {
-        let sets = [&members.voters, &members.outgoing].map(Vec::len);
-        let voters = sets.into_iter().filter(|&voters| voters > 0).min().unwrap_or(1);
-        let spare = u16::try_from((voters - 1) / 2).unwrap_or(u16::MAX);
-        Self { nodes: members.members().into_iter().map(|node| node.0).collect(), spare }
+        Self { nodes: members.members().into_iter().map(|node| node.0).collect(), spare: spare_of(members) }
     }
 }
 
+fn spare_of(members: &Membership) -> u16 {
+    let sets = [&members.voters, &members.outgoing].map(Vec::len);
+    let voters = sets.into_iter().filter(|&voters| voters > 0).min().unwrap_or(1);
+    u16::try_from((voters - 1) / 2).unwrap_or(u16::MAX)
+}
+
 impl Replicas {
+    /// Whether they are exactly these voters. Each renewal asks, and it needs no allocation.
+    pub(super) fn are(&self, members: &Membership) -> bool {
+        let are_voters = self.nodes.iter().copied().map(NodeId).eq(members.voters.iter().copied());
+        are_voters && members.len() == self.nodes.len() && self.spare == spare_of(members)
+    }
+
     fn has_majority(&self, sorted: &[NodeId]) -> bool {
         self.nodes.iter().filter(|&&node| sorted.binary_search(&NodeId(node)).is_err()).count() <= self.spare.into()
     }

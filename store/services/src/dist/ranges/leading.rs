@@ -237,8 +237,10 @@ impl Range {
         for watcher in leading.watchers.iter().filter(|watcher| members.is_voter(watcher.id)) {
             env.common.post.renewal(watcher.sender.peer.node).ask_term(&env.cx.layout, self.idx);
         }
-        let replicas = members.into();
-        self.set_replicas(env, replicas);
+        if !env.common.coalition.replicas(self.idx).is_some_and(|known| known.are(members)) {
+            let replicas = members.into();
+            self.set_replicas(env, replicas);
+        }
         self.count_voters(env);
         self.release(env);
     }
