@@ -52,8 +52,7 @@ impl Broker {
             }
             return;
         }
-        let mut partial = conn.activity.to_mut().partial.take();
-        partial.extend_from_slice(bytes);
+        let mut partial = conn.activity.to_mut().partial.take_with(bytes);
         let consumed = self.decode_all(slot, &partial);
         if consumed == partial.len() {
             partial = Vec::new();

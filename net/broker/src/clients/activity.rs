@@ -191,6 +191,9 @@ impl Deadline {
     }
 }
 
+/// The room for an incomplete packet is at most this many times what has arrived.
+const PARTIAL_GROWTH: usize = 4;
+
 /// Bytes of packets that are not complete, or that the session does not want yet. Most connections have none.
 #[derive(Debug, Default)]
 pub(crate) struct Partial(Option<Box<Received>>);
@@ -228,6 +231,17 @@ impl Partial {
         self.0.take().map_or_else(Vec::new, |received| received.bytes)
     }
 
+    /// Takes the bytes, with `more` appended. The room for a large packet grows in few steps, and not beyond its end.
+    /// It is not reserved at once, because a client can announce a packet that it never sends.
+    pub(crate) fn take_with(&mut self, more: &[u8]) -> Vec<u8> {
+        let (missing, mut bytes) = (self.missing_bytes().unwrap_or(0), self.take());
+        if missing >= more.len() && bytes.capacity() - bytes.len() < more.len() {
+            bytes.reserve_exact(missing.min((PARTIAL_GROWTH - 1) * bytes.len() + more.len()));
+        }
+        bytes.extend_from_slice(more);
+        bytes
+    }
+
     /// Stores `bytes` unless it is empty. Nothing must be stored yet.
     pub(crate) fn put(&mut self, bytes: Vec<u8>) {
         if !bytes.is_empty() {
@@ -250,5 +264,26 @@ impl Partial {
         }
         self.0 = None;
         Some(&bytes[passed..])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_for_a_large_packet_follows_what_has_arrived_and_ends_with_the_packet() {
+        // A PUBLISH with a remaining length of 2^20.
+        let packet = [&[0x30, 0x80, 0x80, 0x40][..], &vec![7; 1 << 20]].concat();
+        let (mut partial, mut capacities) = (Partial::default(), Vec::new());
+        for part in packet.chunks(4 << 10) {
+            let bytes = partial.take_with(part);
+            assert!(bytes.capacity() <= PARTIAL_GROWTH * bytes.len());
+            capacities.push(bytes.capacity());
+            partial.put(bytes);
+        }
+        capacities.dedup();
+        assert!(capacities.len() <= 6, "{capacities:?}");
+        assert_eq!((partial.capacity(), partial.take()), (packet.len(), packet));
     }
 }

@@ -132,8 +132,7 @@ impl Shard {
     /// Passes a buffer to the broker. Returns it if the turn has done `work_max` work before its end.
     pub(super) fn serve(&mut self, mut input: Input, work_max: usize) -> Option<Input> {
         loop {
-            let is_costly = self.broker.hub.clients.tenants.ctx(input.tenant).quota.match_steps() > 0;
-            let end = input.len.min(input.handled + if is_costly { COSTLY_SLICE_BYTES } else { SLICE_BYTES });
+            let end = input.handled + self.slice_bytes(&input);
             let slice = &self.ring.buffer(&input.buffer, end)[input.handled as usize..];
             self.broker.hub.clients.work += slice.len() / BYTES_PER_WORK + 1;
             self.broker.receive(input.slot, slice);
@@ -146,6 +145,19 @@ impl Shard {
                 return Some(input);
             }
         }
+    }
+
+    /// The size of the next slice. The rest of one large packet is a single message, so it needs no slices.
+    #[inline]
+    fn slice_bytes(&self, input: &Input) -> u32 {
+        let (clients, left) = (&self.broker.hub.clients, input.len - input.handled);
+        let is_costly = clients.tenants.ctx(input.tenant).quota.match_steps() > 0;
+        let usual = if is_costly { COSTLY_SLICE_BYTES } else { SLICE_BYTES };
+        if left <= usual {
+            return left;
+        }
+        let missing = clients.conns.get(input.slot).and_then(|conn| conn.activity.partial.missing_bytes());
+        missing.unwrap_or(0).clamp(usual as usize, left as usize) as u32
     }
 
     /// Serves the input that waits. Returns true if a buffer was served.

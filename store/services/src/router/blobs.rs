@@ -69,8 +69,8 @@ impl RangeServices {
                     + (sessions - matches.inboxes.len())
                     + usize::from(is_fetched) * COPIES_FOR_FRONT_ENDS
             }
-            // It crosses no link, and is often acknowledged before it is written.
-            false if sessions + matches.groups.len() == 1 && !is_retained && !matches.is_schedule() => 0,
+            // It crosses no link. If one session stores it, that often acknowledges it before it is written.
+            false if sessions + matches.groups.len() <= 1 && !is_retained && !matches.is_schedule() => 0,
             false => matches.inboxes.len() + others * COPIES_OF_RECEIVER,
         }
     }

@@ -100,6 +100,15 @@ fn every_kind_of_receiver_gets_a_broadcast_in_order_from_one_copy_on_each_node()
 }
 
 #[test]
+fn a_node_alone_makes_no_blob_for_clients_that_are_connected() {
+    let (node, payload) = (Broker::start(2, ""), firmware(1));
+    let readers = [(); 4].map(|()| subscribed(Client::connect(node.tcp(), Version::V5, ""), "fw"));
+    publish(&node, &[&payload], false);
+    readers.into_iter().for_each(|client| expect(client, &[&payload]));
+    assert_eq!(node.metric("bifro_blobs_published_total"), 0.0);
+}
+
+#[test]
 fn a_front_end_fetches_a_retained_payload_once_and_stores_nothing() {
     let (cluster, payload) = (Workloads::start(), firmware(1));
     let [sender, receiver] = &cluster.front_ends[..] else { unreachable!("there are two") };
