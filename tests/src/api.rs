@@ -68,6 +68,11 @@ impl Api {
         )
     }
 
+    /// The same with HTTP/1.1, which allows the node to keep the connection open.
+    pub fn lasting_request(&self, operation: &str, fields: &Value) -> String {
+        self.request(operation, fields).replacen("HTTP/1.0", "HTTP/1.1\r\nHost: localhost", 1)
+    }
+
     /// Status and answer of a request. A failure must come as a problem document.
     pub fn call(&self, operation: &str, fields: &Value) -> (u16, Value) {
         let http::Answer { status, head, body } = http::send(self.address, self.request(operation, fields).as_bytes());

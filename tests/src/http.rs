@@ -1,6 +1,6 @@
 //! A minimal HTTP client: enough to read metrics and to send malformed requests.
 
-use std::io::{Read, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 /// An answer.
@@ -12,6 +12,13 @@ pub struct Answer {
     pub head: String,
     /// Body.
     pub body: String,
+}
+
+impl Answer {
+    /// Whether the server closes the connection after it.
+    pub fn closes(&self) -> bool {
+        self.head.lines().any(|line| line == "connection: close")
+    }
 }
 
 /// Sends raw bytes and reads until the server closes.
@@ -34,6 +41,19 @@ pub fn send(address: SocketAddr, request: &[u8]) -> Answer {
         head: head.into(),
         body: body.into(),
     }
+}
+
+/// Reads one answer that has a `content-length`, and leaves the connection open.
+///
+/// # Errors
+/// If the connection fails, or ends before the answer.
+pub fn read(stream: &mut impl BufRead) -> io::Result<Answer> {
+    let lines = stream.lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
+    let lines = lines.collect::<io::Result<Vec<_>>>()?;
+    let status = lines.first().and_then(|line| line.split(' ').nth(1)?.parse().ok());
+    let length = lines.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let (status, length) = status.zip(length).ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(Answer { status, head: lines[1..].join("\r\n"), body: io::read_to_string(stream.take(length))? })
 }
 
 /// GET.

@@ -1,18 +1,20 @@
-//! Serves HTTP/1 with limits on connections, duration and header size. There is no keep-alive, since scrapes are
-//! seconds apart and an idle connection would only take up room.
+//! Serves HTTP/1 with limits on connections, duration and header size. A connection stays open only after a publish.
+//! Other requests are seconds apart, so an idle connection would only take up room.
 //!
 //! A new connection always gets in. At the limit it borrows a descriptor from the clients' pool, as requests that wait
 //! for replies do. If it cannot, it displaces the oldest one that the API has not admitted, such as one that has sent
 //! nothing. The API admits fewer connections than the limit, so a probe never waits for it.
 
-use crate::api::Connection;
+use crate::api::{Connection, HEADER_DEADLINE, is_publish};
 use axum::Router;
 use bifro_control::{ApiMetrics, Control};
 use bifro_transport::stage::tls::TlsCell;
 use hyper::body::Incoming;
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -23,9 +25,6 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use x509_parser::time::ASN1Time;
-
-/// Time for the TLS handshake, and then as much until the header is complete.
-const HEADER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Bytes of request line and headers; beyond it the connection gets 431.
 pub(super) const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -39,7 +38,7 @@ const BACKLOG: u32 = 4_096;
 /// How long to wait when the process is out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How soon a stream notices new or expired certificates.
+/// How soon a stream or an idle connection notices new or expired certificates.
 const RELOAD_POLL: Duration = Duration::from_secs(1);
 
 pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -112,22 +111,22 @@ impl Server {
         // Events of a stream are small, and must not wait for an acknowledgement. Without this they are only later.
         let _ = stream.set_nodelay(true);
         let serving = async {
-            let Some(tls) = &self.tls else { return self.serve_http(Box::new(stream), connection.clone()).await };
+            let Some(tls) = &self.tls else { return self.serve_http(Box::new(stream), &connection, &|| true).await };
             let config = tls.config();
             let Ok(Ok(stream)) = timeout(HEADER_DEADLINE, TlsAcceptor::from(config.clone()).accept(stream)).await
             else {
                 return self.metrics.handshakes_failed.add(1);
             };
             let expiry = stream.get_ref().1.peer_certificates().and_then(|chain| expiry_of(chain.first()?));
-            // A reload may revoke a certificate, or require one. The client of a stream must then connect again.
+            // A reload may revoke a certificate, or require one. The client must then connect again.
             let is_valid = || Arc::ptr_eq(&config, &tls.config()) && expiry.is_none_or(|at| ASN1Time::now() <= at);
             let invalid = async {
-                while is_valid() || !connection.is_stream() {
+                while is_valid() || !connection.is_lasting() {
                     tokio::time::sleep(RELOAD_POLL).await;
                 }
             };
             tokio::select! {
-                () = self.serve_http(Box::new(stream), connection.clone()) => {}
+                () = self.serve_http(Box::new(stream), &connection, &is_valid) => {}
                 () = invalid => {}
             }
         };
@@ -137,18 +136,30 @@ impl Server {
         }
     }
 
-    async fn serve_http(&self, stream: Box<dyn Stream>, connection: Arc<Connection>) {
-        let router = TowerToHyperService::new(self.router.clone());
-        let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+    async fn serve_http(
+        &self,
+        stream: Box<dyn Stream>,
+        connection: &Arc<Connection>,
+        is_valid: &(dyn Fn() -> bool + Sync),
+    ) {
+        let router = &TowerToHyperService::new(self.router.clone());
+        let service = service_fn(|mut request: hyper::Request<Incoming>| async move {
+            connection.begin_request();
             request.extensions_mut().insert(connection.clone());
-            router.call(request)
+            let is_publish = is_publish(request.uri());
+            let Ok(mut response) = router.call(request).await;
+            if is_publish && response.status().is_success() && !connection.is_apart() && is_valid() {
+                connection.await_next_request();
+            } else {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
         });
+        connection.await_first_request();
         let _ = hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_DEADLINE)
+            .header_read_timeout(None)
             .max_headers(HEADERS_MAX)
             .max_buf_size(HEADER_BYTES_MAX)
-            .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service)
             .await;
     }

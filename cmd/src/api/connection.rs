@@ -17,6 +17,12 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
+/// Time for the TLS handshake, and then as much until the header is complete. No deadline is shorter.
+pub(crate) const HEADER_DEADLINE: Duration = Duration::from_secs(5);
+/// Time until the header of the next request is complete. A request fails if it crosses the end of its connection. So
+/// this is longer than the 60 or 90 s after which clients and proxies close, and is not a usual period of a program.
+const IDLE_DEADLINE: Duration = Duration::from_secs(97);
+
 /// Requests that run at one time, and those that may wait for their turn.
 const RUNNING_MAX: usize = 64;
 const WAITING_MAX: usize = 320;
@@ -44,7 +50,7 @@ pub(crate) struct Connection {
     /// The peer has a loopback address, or the one that it has connected to.
     pub(super) is_from_this_machine: bool,
     is_admitted: AtomicBool,
-    is_stream: AtomicBool,
+    is_lasting: AtomicBool,
     descriptor: OnceLock<LentDescriptor>,
     /// When it is closed, and its place among the [`RUNNING_MAX`].
     turn: Mutex<(Instant, Option<Place>)>,
@@ -58,8 +64,8 @@ impl Connection {
         let is_from_this_machine =
             peer.ip().to_canonical().is_loopback() || own.is_some_and(|own| own.ip() == peer.ip());
         let turn = Mutex::new((Instant::now() + REQUEST_DEADLINE, None));
-        let (is_admitted, is_stream, descriptor) = Default::default();
-        Self { peer, is_from_this_machine, is_admitted, is_stream, descriptor, turn }
+        let (is_admitted, is_lasting, descriptor) = Default::default();
+        Self { peer, is_from_this_machine, is_admitted, is_lasting, descriptor, turn }
     }
 
     /// Whether it counts against the limits of the API.
@@ -78,20 +84,41 @@ impl Connection {
         self.is_apart() || lend().is_some_and(|lent| self.descriptor.set(lent).is_ok())
     }
 
-    pub(crate) fn is_stream(&self) -> bool {
-        self.is_stream.load(Ordering::Relaxed)
+    /// Whether it carries a stream, or is idle between two requests.
+    pub(crate) fn is_lasting(&self) -> bool {
+        self.is_lasting.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn await_first_request(&self) {
+        self.renew(HEADER_DEADLINE, false);
+    }
+
+    /// The header of a request is complete.
+    pub(crate) fn begin_request(&self) {
+        self.renew(REQUEST_DEADLINE, false);
+    }
+
+    /// Gives up its place. Until the next request is admitted, a new connection may displace it.
+    pub(crate) fn await_next_request(&self) {
+        self.is_admitted.store(false, Ordering::Relaxed);
+        self.renew(IDLE_DEADLINE, true);
     }
 
     /// Renews the deadline of a stream. Streams have a limit of their own, so the place goes to the next request.
     pub(super) fn keep_streaming(&self) {
-        self.is_stream.store(true, Ordering::Relaxed);
-        *lock(&self.turn) = (Instant::now() + REQUEST_DEADLINE, None);
+        self.renew(REQUEST_DEADLINE, true);
+    }
+
+    fn renew(&self, time: Duration, is_lasting: bool) {
+        self.is_lasting.store(is_lasting, Ordering::Relaxed);
+        *lock(&self.turn) = (Instant::now() + time, None);
     }
 
     pub(crate) async fn expired(&self) {
         let deadline = || lock(&self.turn).0;
         while Instant::now() < deadline() {
-            tokio::time::sleep_until(deadline()).await;
+            // The deadline may move closer meanwhile.
+            tokio::time::sleep_until(deadline().min(Instant::now() + HEADER_DEADLINE)).await;
         }
     }
 }
@@ -199,6 +226,17 @@ mod tests {
         assert_eq!(connections.iter().filter(|connection| connection.is_admitted()).count(), RUNNING_MAX + WAITING_MAX);
         connections[0].keep_streaming();
         assert_eq!(requests.remove(RUNNING_MAX).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_short_deadline_holds_after_the_long_one_of_an_idle_connection() {
+        let connection = Connection::new(([127, 0, 0, 1], 1).into(), None);
+        connection.await_next_request();
+        assert!(lock(&connection.turn).0 > Instant::now() + IDLE_DEADLINE / 2);
+        let mut expired = Box::pin(connection.expired());
+        assert!(expired.as_mut().now_or_never().is_none());
+        connection.await_first_request();
+        assert!(timeout(IDLE_DEADLINE / 2, expired).await.is_ok());
     }
 
     #[tokio::test]

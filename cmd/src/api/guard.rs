@@ -115,6 +115,11 @@ fn resource(request: &Request) -> Option<&str> {
     request.uri().path().strip_prefix(PREFIX)?.split('/').nth(1)
 }
 
+/// Whether a request publishes messages. Programs send these at a high rate, and the answers are small.
+pub(crate) fn is_publish(uri: &Uri) -> bool {
+    matches!(uri.path().strip_prefix(PREFIX), Some("/publish" | "/publish/batch"))
+}
+
 fn may_change_queue(request: &Request) -> bool {
     !request.method().is_safe() && matches!(resource(request), Some("queue" | "connector"))
 }

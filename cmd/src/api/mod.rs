@@ -14,10 +14,10 @@ pub(crate) mod oidc;
 pub(crate) mod problem;
 mod routes;
 
-pub(crate) use connection::Connection;
+pub(crate) use connection::{Connection, HEADER_DEADLINE};
 pub(crate) use dashboard::cookie::TOKEN_HEADER;
 pub(crate) use dashboard::files as dashboard_files;
-pub(crate) use guard::guard;
+pub(crate) use guard::{guard, is_publish};
 pub(crate) use routes::router;
 
 use bifro_control::Control;

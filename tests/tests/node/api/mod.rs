@@ -3,6 +3,7 @@
 mod access;
 mod backups;
 mod clients;
+mod connections;
 mod ctl;
 mod data;
 mod delayed;

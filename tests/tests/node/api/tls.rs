@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-const TLS: &str = "[admin.tls]
+pub(super) const TLS: &str = "[admin.tls]
 certificate = 'admin.pem'
 key = 'admin.key'
 client_ca = 'operators.pem'
