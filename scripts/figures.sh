@@ -1,7 +1,8 @@
 #!/bin/sh
 # Measures the figures of docs/performance.md, and prints them as a Markdown table:
-#   scripts/figures.sh [memory] [retained] [absent] [connectors] [columns] [sparkplug] [backlog] [workers] [keys]
-#                      [delayed] [due] [requests] [users] [logins] [cluster] [rolling] [upgrade]
+#   scripts/figures.sh [memory] [features] [publishes] [lists] [retained] [absent] [connectors] [columns] [sparkplug]
+#                      [backlog] [workers] [keys] [delayed] [due] [requests] [users] [logins] [cluster] [rolling]
+#                      [upgrade]
 # BIFRO_FIGURES_SHORT=1 uses fewer and shorter runs.
 set -eu
 cd "$(dirname "$0")/.."

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 /// User and system time of a process.
 pub(crate) fn cpu_of(pid: u32) -> Duration {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process lives");
-    // The fields after the name, which is in parentheses: 14 and 15 of all are user and system time in ticks.
-    let fields: Vec<&str> = stat.rsplit(')').next().expect("a last part").split_whitespace().collect();
-    let ticks: u64 = [11, 12].iter().map(|&at| fields[at].parse::<u64>().expect("a number")).sum();
-    Duration::from_millis(ticks * 10)
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: the calls only write to these two values, which outlive them.
+    let results = unsafe {
+        [libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock), libc::clock_gettime(clock, &raw mut time)]
+    };
+    assert_eq!(results, [0, 0], "the process lives");
+    Duration::new(time.tv_sec.cast_unsigned(), time.tv_nsec as u32)
 }
 
 /// User and system time of all these nodes.

@@ -4,7 +4,7 @@ use crate::Row;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
-use bifro_tests::cluster::{SECRET, begin, free_address, id};
+use bifro_tests::cluster::{SECRET, free_address, id, table};
 use bifro_tests::process::{DEFAULT_RANGES, binaries};
 use bifro_tests::{Broker, Client};
 use std::net::SocketAddr;
@@ -34,15 +34,20 @@ pub(crate) fn waits_at_failures(nodes: &mut Vec<Broker>, load: &str) -> [Row; 2]
 
 /// Three nodes with the default number of ranges.
 pub(crate) fn three_nodes() -> Vec<Broker> {
-    let seeds = [(); 3].map(|()| free_address());
-    let nodes = seeds.map(|bind| begin(bind, &seeds, DEFAULT_RANGES, SECRET));
+    three_nodes_with(&format!("[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n{DEFAULT_RANGES}"), &[])
+}
+
+/// Three nodes with these tables and files, once all ranges are in their places.
+pub(crate) fn three_nodes_with(config: &str, files: &[(&str, &[u8])]) -> Vec<Broker> {
+    let (seeds, files) = ([(); 3].map(|()| free_address()), [files, &[("cluster.secret", SECRET)]].concat());
+    let nodes = seeds.map(|bind| Broker::begin_with(1, &format!("{}{config}", table(bind, &seeds, "")), &files));
     let nodes = Vec::from(nodes.map(Broker::until_ready));
     until_settled(&nodes);
     nodes
 }
 
 /// Waits until every node has all replicas, and the last one has taken over the ranges that it should lead.
-fn until_settled(nodes: &[Broker]) {
+pub(crate) fn until_settled(nodes: &[Broker]) {
     nodes.iter().for_each(|node| until_accepted(&nodes[0], &["node", "can-stop", &id(node)]));
     let last = nodes.last().expect("there are nodes");
     let led = || last.metric("bifro_ranges_led");

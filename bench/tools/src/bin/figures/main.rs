@@ -5,6 +5,7 @@
 //! runs.
 
 mod absent;
+mod api;
 mod cluster;
 mod columns;
 mod connectors;
@@ -12,6 +13,8 @@ mod cpus;
 mod delayed;
 mod durable;
 mod failures;
+mod features;
+mod flashmq;
 mod logins;
 mod memory;
 mod requests;
@@ -51,6 +54,9 @@ fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
     let all: [(&str, Measure); _] = [
         ("memory", memory::measure),
+        ("features", features::measure),
+        ("publishes", api::publishes),
+        ("lists", api::lists),
         ("retained", durable::retained),
         ("absent", absent::run),
         ("connectors", connectors::measure),
