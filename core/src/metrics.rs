@@ -260,6 +260,7 @@ metric_cells! {
         drained: Counter, "Sessions told to go to another node, because this one is being drained.";
         redirected: Counter, "Clients sent to another node, because of a traffic rule of their tenant.";
         auth_failures: Counter, "Authentications refused.";
+        handshakes_waiting: Gauge, "TLS handshakes that wait for their turn because many clients connect at once.";
         handshake_failures: Counter, "Connections closed during a PROXY, TLS or WebSocket handshake.";
     }
     histograms {

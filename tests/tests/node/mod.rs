@@ -5,6 +5,7 @@ mod api;
 mod auth;
 mod firmware;
 mod foreign;
+mod handshakes;
 mod process;
 mod reload;
 mod slow_links;

@@ -59,7 +59,7 @@ impl Session {
     }
 
     /// One and a half Keep Alive after the last packet.
-    fn keep_alive_deadline(&self) -> Option<Instant> {
+    pub fn keep_alive_deadline(&self) -> Option<Instant> {
         let keep_alive = Duration::from_secs(self.keep_alive_s.into());
         (self.keep_alive_s > 0).then(|| self.last_packet_at + keep_alive + keep_alive / 2)
     }

@@ -76,7 +76,7 @@ pub struct BrokerParts {
 /// A turn is these calls, in this order. Time never goes back.
 /// 1. [`Self::begin_turn`], [`Self::note_idle`] and [`Self::set_clock`] if they are due, [`Self::poll_services`].
 /// 2. What has come in: [`Self::open`], [`Self::receive`], the `handle_*` methods, `Uplinks::turn`, and last
-///    [`Self::end_read_empty`].
+///    [`Self::end_read_empty`] and [`Self::hear_unread`].
 /// 3. If latency matters: [`Self::flush_ahead`], [`Self::next_ring_op`], [`Self::finish_last_send`].
 /// 4. [`Self::continue_shutdown`], [`Self::end_turn`].
 /// 5. What goes out: `Uplinks::flush`, [`Self::drain_to_peers`], [`Self::next_ring_op`].

@@ -99,6 +99,22 @@ impl Broker {
         }
     }
 
+    /// Keeps the connections whose Keep Alive has run out only because the shard is behind with their input.
+    /// `has_unread` is as for [`Self::end_read_empty`].
+    #[inline]
+    pub fn hear_unread(&mut self, has_unread: impl Fn(Slot) -> bool) {
+        let clients = &mut self.hub.clients;
+        clients.wheel.advance(clients.now, &mut self.due);
+        for &slot in &self.due {
+            if let Some(conn) = clients.conns.get_mut(slot)
+                && conn.session.keep_alive_deadline().is_some_and(|at| at <= clients.now)
+                && (conn.activity.postponed > 0 || has_unread(slot))
+            {
+                conn.session.handle_part(clients.now);
+            }
+        }
+    }
+
     /// The connection is broken: nothing can be received or sent any more.
     pub fn handle_broken(&mut self, slot: Slot) {
         let Some(conn) = self.hub.clients.conns.get_mut(slot) else { return };

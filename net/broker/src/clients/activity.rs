@@ -49,7 +49,15 @@ pub(crate) struct Activity {
     pub(super) watch: Option<Box<Watch>>,
     pub(crate) shaper: Option<Box<Shaper>>,
     pub(super) parts: Option<Box<Parts>>,
+    pub(crate) hello: Option<Box<WaitingHello>>,
     pub(crate) ending: Ending,
+}
+
+/// The first bytes of a TLS connection, while they [wait for their turn](crate::shard::handshakes).
+#[derive(Debug)]
+pub(crate) struct WaitingHello {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) since: Instant,
 }
 
 /// How far a connection has ended.
@@ -94,6 +102,7 @@ const IDLE: Activity = Activity {
     watch: None,
     shaper: None,
     parts: None,
+    hello: None,
     ending: Ending {
         ended: false,
         disconnect_received: false,
@@ -160,6 +169,7 @@ impl Empty for Activity {
             watch: _,
             shaper: None,
             parts: None,
+            hello: None,
             ending,
         } = self
         else {

@@ -225,7 +225,7 @@ impl Conn {
 
     /// Whether all received input that can be handled has been handled.
     pub(crate) fn is_drained(&self) -> bool {
-        self.activity.postponed == 0 && !self.paused.has(PauseReasons::BLOCKED)
+        self.activity.postponed == 0 && self.activity.hello.is_none() && !self.paused.has(PauseReasons::BLOCKED)
     }
 
     /// When the session's next timer is due. While reading is paused, a keep-alive may be among the unread bytes, so

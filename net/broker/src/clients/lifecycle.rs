@@ -88,7 +88,7 @@ impl Clients {
         }
     }
 
-    /// A client is not to blame for the time that its CONNECT waits in a queue.
+    /// A client is not to blame for the time that its ClientHello or CONNECT waits in a queue.
     pub(crate) fn begin_queue_wait(&mut self, slot: Slot) {
         self.move_connect_deadline(slot, |at| at + QUEUE_WAIT_MAX);
     }
@@ -96,6 +96,11 @@ impl Clients {
     pub(crate) fn end_queue_wait(&mut self, slot: Slot) {
         let earliest = self.now + AFTER_QUEUE_MIN;
         self.move_connect_deadline(slot, |at| earliest.max(at - QUEUE_WAIT_MAX));
+    }
+
+    /// As [`Self::end_queue_wait`], but the client gains only the time that it has waited.
+    pub(crate) fn end_hello_wait(&mut self, slot: Slot, waited: Duration) {
+        self.move_connect_deadline(slot, |at| at + waited - QUEUE_WAIT_MAX);
     }
 
     fn move_connect_deadline(&mut self, slot: Slot, moved: impl FnOnce(Instant) -> Instant) {

@@ -1,9 +1,11 @@
 //! The event loop of one shard, which connects the ring, the mesh and the [`Broker`].
 //!
 //! A turn handles input from each source up to a budget ([`TURN_WORK`]) and leaves the rest, in order, for the next
-//! turn. Newly received bytes come first, then bytes that have [waited](shares), then messages from other shards.
+//! turn. Newly received bytes come first, then bytes that have [waited](shares), then messages from other shards, and
+//! last new TLS [`handshakes`].
 //! [`uplinks`] drives the links to other nodes, and [`opening`] decides when the listeners open.
 
+pub(crate) mod handshakes;
 pub(crate) mod opening;
 mod shares;
 pub(crate) mod uplinks;
@@ -23,6 +25,7 @@ use bifro_transport::mesh::{Inlet, MeshEnd};
 use bifro_transport::ring::{ACCEPTS_MANY, Event as RingEvent, Ring};
 use bifro_transport::stage::proxy::ProxyError;
 use futures_lite::future::BoxedLocal;
+use handshakes::Handshakes;
 use opening::Gate;
 use shares::{BULK_WORK, Shares};
 use std::collections::VecDeque;
@@ -103,6 +106,7 @@ pub struct Shard {
     /// Closed connections not yet handled, and whether each closed with an error.
     ended: VecDeque<(Slot, bool)>,
     shares: Shares,
+    handshakes: Handshakes,
     peer_scratch: Vec<(ShardId, ShardMessage)>,
     /// Messages from other shards not yet handled.
     from_peers: VecDeque<(ShardId, ShardMessage)>,
@@ -156,6 +160,7 @@ impl Shard {
             events: VecDeque::new(),
             ended: VecDeque::new(),
             shares: Shares::default(),
+            handshakes: Handshakes::default(),
             peer_scratch: Vec::new(),
             from_peers: VecDeque::new(),
             overflow_bytes: 0,
@@ -215,10 +220,14 @@ impl Shard {
         let worked = self.broker.poll_services() || worked;
         self.handle_ring_events();
         let handled = self.handle_postponed() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
-        let worked = worked || handled;
+        let worked = self.handle_hellos(worked || handled) || worked || handled;
         // Events that wait may be any connection's input.
         let is_behind = !self.events.is_empty() || self.shares.unfinished.is_some();
         self.broker.end_read_empty(|slot| is_behind || self.ring.has_unread(slot));
+        self.broker.hear_unread(|slot| {
+            let is_input = |event: &RingEvent| matches!(event, RingEvent::Received { slot: of, .. } if *of == slot);
+            self.shares.has_unfinished(slot) || self.events.iter().any(is_input) || self.ring.has_unread(slot)
+        });
         if worked && self.broker.flush_ahead() {
             self.queue_ring_ops();
             self.submit_sends()?;
@@ -247,7 +256,8 @@ impl Shard {
 
     /// Whether input waits here for a later turn.
     fn has_input(&self) -> bool {
-        !self.events.is_empty() || !self.ended.is_empty() || !self.from_peers.is_empty() || !self.shares.is_empty()
+        let has_events = !self.events.is_empty() || !self.ended.is_empty();
+        has_events || !self.from_peers.is_empty() || !self.shares.is_empty() || !self.handshakes.is_empty()
     }
 
     /// Submits the sends now, and takes those that complete at once, so that they need no turn of their own.
@@ -471,7 +481,7 @@ impl Shard {
         let BrokerSettings { shards, listeners, .. } = &*self.broker.hub.clients.settings;
         let settings = &listeners[usize::from(listener)];
         let descriptors = settings.limiter.descriptors();
-        // The reserve covers only small batches. Many TLS handshakes in one turn would delay the connected clients.
+        // The reserve covers only small batches. A TLS connection needs memory while its hello waits for its turn.
         let under_way = 2 * u64::from(ACCEPTS_MANY) * u64::from(*shards) * listeners.len() as u64;
         self.ring.accept_many(listener, descriptors.free() > under_way && settings.stages.tls.is_none());
         if !descriptors.has_room() && self.ring.pause_accept(listener) {

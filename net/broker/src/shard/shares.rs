@@ -62,6 +62,11 @@ impl Shares {
         self.bulk.is_empty() && self.small.is_empty() && self.unfinished.is_none()
     }
 
+    /// Whether a turn has ended in the middle of this connection's input.
+    pub(super) fn has_unfinished(&self, slot: Slot) -> bool {
+        self.unfinished.as_ref().is_some_and(|input| input.slot == slot)
+    }
+
     fn work_of(&mut self, tenant: TenantIdx, turn: u32) -> &mut usize {
         let index = tenant.0 as usize;
         if index >= self.work.len() {
@@ -83,6 +88,9 @@ impl Shard {
     pub(super) fn received(&mut self, slot: Slot, buffer: BufferId, len: u32, work_max: usize) {
         let (turn, clients) = (self.turn, &mut self.broker.hub.clients);
         let Some(conn) = clients.conns.get_mut(slot) else { return self.ring.recycle(buffer) };
+        if !conn.admitted && conn.staged.as_ref().is_some_and(|staged| staged.pipeline.awaits_hello()) {
+            return self.queue_hello(slot, buffer, len);
+        }
         let (tenant, is_admitted) = (clients.tenants.ctx(conn.session.tenant()).idx, conn.admitted);
         let activity = conn.activity.to_mut();
         if activity.turn != turn {

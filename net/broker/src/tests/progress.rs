@@ -197,3 +197,19 @@ fn the_last_output_of_a_limited_connection_leaves_whole() {
     assert!(heard.len() == 3 && heard[2].starts_with("DISCONNECT 0x8"), "{heard:?}");
     assert_eq!(node.peers[subscriber].end, Some(End::Closed));
 }
+
+#[test]
+fn a_client_is_not_idle_while_its_input_waits_for_the_shard() {
+    for has_unread in [true, false] {
+        let (mut node, _, client) = pair(TenantSettings::default(), &[], 10);
+        node.now = node.now + 16 * SECOND;
+        let broker = &mut node.brokers[0];
+        broker.begin_turn(node.now);
+        broker.hear_unread(|_| has_unread);
+        broker.end_turn(0);
+        node.settle();
+        assert_eq!(node.is_open(client), has_unread);
+        node.advance(16 * SECOND);
+        assert!(!node.is_open(client));
+    }
+}

@@ -225,6 +225,11 @@ impl Pipeline {
         self.tls.as_ref()?.objection()
     }
 
+    /// Whether the next input may complete a ClientHello. The answer to that needs a signature, which is slow.
+    pub fn awaits_hello(&self) -> bool {
+        self.tls.as_ref().is_some_and(TlsSession::awaits_hello)
+    }
+
     /// Every stage is past its handshake: application bytes can flow.
     pub fn handshake_done(&self) -> bool {
         self.proxy.is_none()

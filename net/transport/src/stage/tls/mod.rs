@@ -374,6 +374,11 @@ impl TlsSession {
         self.ended = true;
     }
 
+    /// The ClientHello is not complete yet.
+    pub(super) const fn awaits_hello(&self) -> bool {
+        matches!(self.layer, Layer::Fresh(_))
+    }
+
     /// The handshake is complete.
     pub(super) fn is_established(&self) -> bool {
         matches!(self.layer, Layer::Own(_)) || self.rustls().is_some_and(|connection| !connection.is_handshaking())
