@@ -254,15 +254,31 @@ impl PublisherKey {
     /// The key of the presence events for queues.
     pub const PRESENCE: Self = Self(u64::MAX);
 
-    /// The key of the commands that wait for a reply.
-    pub const REQUESTS: Self = Self(u64::MAX - 1);
+    /// The keys from here up to [`Self::PRESENCE`] are those of commands that wait for a reply.
+    const FIRST_REQUEST: u64 = u64::MAX - (1 << 32);
+
+    /// The key of a command that waits for a reply. It keeps the order of one topic, and waits for no other topic.
+    pub fn of_request(tenant_name: &str, topic: &str) -> Self {
+        Self(Self::FIRST_REQUEST + (keyed_hash(PUBLISHER_SALT, &[tenant_name.as_bytes(), topic.as_bytes()]) >> 32))
+    }
+
+    /// Whether it comes from [`Self::of_request`].
+    pub const fn is_of_request(self) -> bool {
+        self.0 >= Self::FIRST_REQUEST && self.0 != Self::PRESENCE.0
+    }
+
+    /// The key of all other messages that the API publishes for a tenant. They do not wait for another tenant's.
+    pub fn of_operator(tenant_name: &str) -> Self {
+        publisher_key(0, tenant_name, "")
+    }
 }
 
 /// The key that identifies a client as a publisher, on every shard of this process.
 ///
 /// `seed` is the process's secret, so that nobody can construct a client id that collides with another's.
 pub fn publisher_key(seed: u64, tenant_name: &str, client_id: &str) -> PublisherKey {
-    PublisherKey(keyed_hash(seed ^ PUBLISHER_SALT, &[tenant_name.as_bytes(), client_id.as_bytes()]).max(1))
+    let hash = keyed_hash(seed ^ PUBLISHER_SALT, &[tenant_name.as_bytes(), client_id.as_bytes()]);
+    PublisherKey(hash.clamp(1, PublisherKey::FIRST_REQUEST - 1))
 }
 
 /// Tells publisher keys apart from other uses of [`keyed_hash`] with the same seed.
@@ -327,6 +343,16 @@ mod tests {
     #[test]
     fn a_publisher_is_never_nobody() {
         assert!((0..1_000).all(|seed| publisher_key(seed, "t", "c") != PublisherKey::NOBODY));
+    }
+
+    #[test]
+    fn the_keys_of_the_api_tell_tenants_apart_and_those_of_requests_also_topics() {
+        let requests =
+            [("a", "x"), ("a", "y"), ("b", "x")].map(|(tenant, topic)| PublisherKey::of_request(tenant, topic));
+        let others = ["a", "b"].map(PublisherKey::of_operator);
+        let others = others.into_iter().chain([PublisherKey::NOBODY, PublisherKey::PRESENCE]);
+        assert!(requests.iter().all(|key| key.is_of_request()) && !others.clone().any(PublisherKey::is_of_request));
+        assert_eq!(alloc::collections::BTreeSet::from_iter(others.chain(requests).map(|key| key.0)).len(), 7);
     }
 
     #[test]

@@ -75,7 +75,7 @@ pub fn qos(level: u8) -> Result<QoS, Problem> {
 }
 
 /// Checks the message as a client's would be checked.
-pub fn build(new: NewMessage, settings: &TenantSettings, now: Instant) -> Result<Arc<Message>, Problem> {
+pub fn build(new: NewMessage, tenant: &str, settings: &TenantSettings, now: Instant) -> Result<Arc<Message>, Problem> {
     check_name(&new.topic, &TopicLimits::of(settings)).map_err(|error| Problem::invalid("topic", error.to_string()))?;
     // Beside another payload, null is a field that a generated client has left unset.
     let has_other = new.payload.is_some() || new.payload_base64.is_some();
@@ -103,15 +103,13 @@ pub fn build(new: NewMessage, settings: &TenantSettings, now: Instant) -> Result
     }
     let properties = &write_properties(&new.properties).map_err(|problem| problem.within("properties"))?;
     let expiry_at = new.expiry_s.map(|seconds| now + Duration::from_secs(seconds.into()));
-    Ok(MessageView { properties, qos, retain: new.retain, expiry_at, ..bare(&new.topic, &payload) }.to_message())
+    let view = MessageView::new(&new.topic, &payload, qos, PublisherKey::of_operator(tenant));
+    Ok(MessageView { properties, retain: new.retain, expiry_at, ..view }.to_message())
 }
-
-/// No client has this key, but by a chance of one in 2^64.
-const OPERATOR: PublisherKey = PublisherKey(0);
 
 /// A message that no client has sent, with QoS 0 and without properties.
 pub(crate) const fn bare<'a>(topic: &'a str, payload: &'a [u8]) -> MessageView<'a> {
-    MessageView::new(topic, payload, QoS::AtMostOnce, OPERATOR)
+    MessageView::new(topic, payload, QoS::AtMostOnce, PublisherKey::NOBODY)
 }
 
 /// A message of the broker itself, with QoS 0. An empty payload clears a retained message.

@@ -90,7 +90,7 @@ async fn count_receivers(peers: &Peers, call: CountReceivers) -> Option<Vec<u64>
 /// Checks a message, and names its publisher.
 pub(crate) fn prepare(local: &Local, who: &Principal, new: NewMessage) -> Answer<(Client, Arc<Message>)> {
     let tenant = who.tenant(new.tenant.clone())?;
-    let message = message::build(new, &local.policies.policy(&tenant).0, local.clock.now())?;
+    let message = message::build(new, &tenant, &local.policies.policy(&tenant).0, local.clock.now())?;
     Ok((publisher(&tenant, &who.name, message.view().topic), message))
 }
 

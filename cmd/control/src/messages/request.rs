@@ -221,7 +221,8 @@ impl Wait {
         if !ready.await.map_err(|_| Problem::unavailable("a node is slow or down, so nothing was sent: try again"))? {
             return Err(Problem::conflict("another request with this id waits: use a new id").at("id"));
         }
-        let sent = MessageView { publisher: PublisherKey::REQUESTS, ..command.view() }.to_message();
+        let publisher = PublisherKey::of_request(&expected.tenant, command.topic());
+        let sent = MessageView { publisher, ..command.view() }.to_message();
         let published = local.shards.ask(*shard, timeout, |reply| AdminCommand::Publish(client, sent, reply));
         let failure = async {
             match published.await {

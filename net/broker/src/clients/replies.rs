@@ -4,7 +4,7 @@
 //! reach it from any node. It looks up no retained message, and takes only a message with the id of a waiting request.
 
 use bifro_core::admin::Reply;
-use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
+use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::tenant::TenantName;
 use hashbrown::HashMap;
@@ -113,7 +113,7 @@ impl Replies {
     /// Shows a message to the listeners among `places`. A command is no reply, although it has the id.
     #[cold]
     pub(super) fn offer(&mut self, places: &[Slot], view: &MessageView<'_>) {
-        for place in places.iter().filter(|_| view.publisher != PublisherKey::REQUESTS) {
+        for place in places.iter().filter(|_| !view.publisher.is_of_request()) {
             let Some(Listener { terms, requests, .. }) = self.listeners.get_mut(place) else { continue };
             let request = terms.id_place.id_in(view).and_then(|id| requests.get_mut(&*id));
             if let Some(answer) = request.and_then(|request| request.answer.take()) {

@@ -158,7 +158,8 @@ pub async fn test_connector(queues: Arc<Queues>, who: Principal, trial: Connecto
     };
     let real = match trial.message {
         Some(new) => {
-            let message = message::build(new, &queues.local.policies.policy(&key.tenant).0, queues.local.clock.now());
+            let settings = queues.local.policies.policy(&key.tenant).0;
+            let message = message::build(new, &key.tenant, &settings, queues.local.clock.now());
             let message = message.map_err(|problem| problem.within("message"))?;
             let view = message.view();
             let entry = just_received(PartitionEntry::new(view.topic, view.payload));
