@@ -2,10 +2,13 @@
 //!
 //! The library's mapping would shorten floats, and write null for `NaN` in a wrapper type.
 
+use super::shallow::{self, Nested, Place};
+use crate::Error;
 use crate::json::Writer;
-use crate::{DEPTH_MAX, Error};
 use prost_reflect::prost_types::{Any, Duration};
-use prost_reflect::{Cardinality, DynamicMessage, Kind, MapKey, ReflectMessage, Value};
+use prost_reflect::{
+    Cardinality, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage, Value,
+};
 use std::collections::BTreeMap;
 
 /// How JSON shows a type of message.
@@ -22,8 +25,8 @@ enum Form {
 }
 
 impl Form {
-    fn of(message: &DynamicMessage) -> Self {
-        match message.descriptor().full_name().strip_prefix("google.protobuf.") {
+    fn of(descriptor: &MessageDescriptor) -> Self {
+        match descriptor.full_name().strip_prefix("google.protobuf.") {
             Some("Any") => Self::Any,
             Some("Duration") => Self::Duration,
             Some("Timestamp" | "FieldMask" | "Struct" | "Value" | "ListValue" | "Empty") => Self::Special,
@@ -34,23 +37,36 @@ impl Form {
     }
 }
 
-pub(super) fn write(message: &DynamicMessage, depth: usize, out: &mut Writer) -> Result<(), Error> {
-    if depth > DEPTH_MAX {
-        return Err(Error::TooDeep);
-    }
+/// Decodes a message, and writes it.
+pub(super) fn write(
+    descriptor: &MessageDescriptor,
+    bytes: &[u8],
+    place: Place<'_>,
+    out: &mut Writer,
+) -> Result<(), Error> {
+    let (message, nested, place) = shallow::decode(descriptor, bytes, Form::of(descriptor) == Form::Object, place)?;
+    write_decoded(&message, &nested, place, out)
+}
+
+fn write_decoded(
+    message: &DynamicMessage,
+    nested: &Nested<'_>,
+    place: Place<'_>,
+    out: &mut Writer,
+) -> Result<(), Error> {
     out.check_size()?;
-    match Form::of(message) {
+    match Form::of(&message.descriptor()) {
         Form::Object => {
             out.raw("{");
-            write_fields(message, depth, out)?;
+            write_fields(message, nested, place, out)?;
             out.raw("}");
             Ok(())
         }
         Form::Wrapper => {
             let field = message.descriptor().get_field(1).ok_or_else(|| Error::malformed("a wrapper has no value"))?;
-            write_value(&message.get_field(&field), &field.kind(), depth, out)
+            write_value(&message.get_field(&field), &field.kind(), place, out)
         }
-        Form::Any => write_any(message, depth, out),
+        Form::Any => write_any(message, place, out),
         Form::Duration => check_signs(message).and_then(|()| write_special(message, out)),
         Form::Special => write_special(message, out),
     }
@@ -70,41 +86,70 @@ fn write_special(message: &DynamicMessage, out: &mut Writer) -> Result<(), Error
     out.check_size().and(written.map_err(Error::malformed))
 }
 
-fn write_any(message: &DynamicMessage, depth: usize, out: &mut Writer) -> Result<(), Error> {
+fn write_any(message: &DynamicMessage, place: Place<'_>, out: &mut Writer) -> Result<(), Error> {
     let Any { type_url, value } = message.transcode_to().map_err(Error::malformed)?;
     let name = type_url.rsplit('/').next().unwrap_or_default();
     let descriptor = message.descriptor().parent_pool().get_message_by_name(name);
     let descriptor = descriptor.ok_or_else(|| Error::malformed(format!("the schema lacks the type {name:.100}")))?;
-    let inner = DynamicMessage::decode(descriptor, bytes::Bytes::from(value)).map_err(Error::malformed)?;
+    let place = place.holding(value.len())?;
     out.raw("{");
     out.member("@type", &type_url);
-    if Form::of(&inner) == Form::Object {
-        write_fields(&inner, depth, out)?;
+    if Form::of(&descriptor) == Form::Object {
+        let (inner, nested, place) = shallow::decode(&descriptor, &value, true, place)?;
+        write_fields(&inner, &nested, place, out)?;
     } else {
         out.key("value");
-        write(&inner, depth + 1, out)?;
+        write(&descriptor, &value, place.deeper()?, out)?;
     }
     out.raw("}");
     Ok(())
 }
 
-fn write_fields(message: &DynamicMessage, depth: usize, out: &mut Writer) -> Result<(), Error> {
+fn write_fields(
+    message: &DynamicMessage,
+    nested: &Nested<'_>,
+    place: Place<'_>,
+    out: &mut Writer,
+) -> Result<(), Error> {
     for field in message.descriptor().fields() {
-        if message.has_field(&field) || !field.supports_presence() {
+        if let Some(parts) = nested.get(&field.number()) {
             out.key(field.name());
-            write_value(&message.get_field(&field), &field.kind(), depth, out)?;
+            write_nested(&field, parts, place.deeper()?, out)?;
+        } else if message.has_field(&field) || !field.supports_presence() {
+            out.key(field.name());
+            write_value(&message.get_field(&field), &field.kind(), place, out)?;
         } else if field.cardinality() == Cardinality::Required {
             return Err(Error::malformed(format!("it lacks the required field {}", field.name())));
         }
     }
     for (extension, value) in message.extensions() {
         out.key(extension.json_name());
-        write_value(value, &extension.kind(), depth, out)?;
+        write_value(value, &extension.kind(), place, out)?;
     }
     Ok(())
 }
 
-fn write_value(value: &Value, kind: &Kind, depth: usize, out: &mut Writer) -> Result<(), Error> {
+fn write_nested(field: &FieldDescriptor, parts: &[&[u8]], place: Place<'_>, out: &mut Writer) -> Result<(), Error> {
+    let Kind::Message(descriptor) = &field.kind() else { unreachable!("only messages are left nested") };
+    match parts {
+        _ if field.is_list() => {
+            out.raw("[");
+            for element in parts {
+                out.element();
+                write(descriptor, element, place, out)?;
+            }
+            out.raw("]");
+        }
+        [whole] => write(descriptor, whole, place, out)?,
+        _ => {
+            let merged = parts.concat();
+            write(descriptor, &merged, place.holding(merged.len())?, out)?;
+        }
+    }
+    out.check_size()
+}
+
+fn write_value(value: &Value, kind: &Kind, place: Place<'_>, out: &mut Writer) -> Result<(), Error> {
     match value {
         Value::Bool(truth) => out.value(truth),
         Value::I32(number) => out.value(number),
@@ -120,12 +165,12 @@ fn write_value(value: &Value, kind: &Kind, depth: usize, out: &mut Writer) -> Re
             Some(known) => out.value(known.name()),
             None => out.value(number),
         },
-        Value::Message(message) => write(message, depth + 1, out)?,
+        Value::Message(message) => write_decoded(message, &Nested::new(), place.deeper()?, out)?,
         Value::List(values) => {
             out.raw("[");
             for value in values {
                 out.element();
-                write_value(value, kind, depth, out)?;
+                write_value(value, kind, place, out)?;
             }
             out.raw("]");
         }
@@ -134,7 +179,7 @@ fn write_value(value: &Value, kind: &Kind, depth: usize, out: &mut Writer) -> Re
             out.raw("{");
             for (key, value) in BTreeMap::from_iter(members) {
                 out.key(&key_text(key));
-                write_value(value, &kind, depth + 1, out)?;
+                write_value(value, &kind, place.deeper()?, out)?;
             }
             out.raw("}");
         }

@@ -3,13 +3,15 @@
 //! A field without `optional` is not sent if it is 0, false or empty, so the JSON has that default.
 
 mod message;
+mod shallow;
 
 use crate::Error;
 use crate::json::Writer;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DescriptorPool, MessageDescriptor};
 use protox::file::{File, FileResolver, GoogleFileResolver};
+use shallow::Place;
 
-/// Bytes of a payload at most. The library takes up to 64 times as much memory.
+/// Bytes of a payload at most.
 pub const PAYLOAD_BYTES_MAX: usize = crate::PAYLOAD_BYTES_MAX / 4;
 
 /// The name of the schema in its error messages.
@@ -99,11 +101,8 @@ impl Schema {
     /// If the payload is no such message.
     pub fn to_json(&self, payload: &[u8]) -> Result<String, Error> {
         Error::check_size(payload.len(), PAYLOAD_BYTES_MAX, "bytes")?;
-        let message = DynamicMessage::decode(self.0.clone(), payload).map_err(|error| {
-            Error::malformed(format!("{error}; it must be one {}, without base64 or a length before it", self.0.name()))
-        })?;
         let mut out = Writer::default();
-        message::write(&message, 1, &mut out)?;
+        message::write(&self.0, payload, Place::top(self.0.name()), &mut out)?;
         out.finish()
     }
 }
@@ -186,6 +185,53 @@ mod tests {
         let wide = format!("syntax = 'proto3'; message A {{ repeated A a = 1; int32 {} = 2; }}", "b".repeat(10_000));
         let payload = b"\x0a\x00".repeat(4_000);
         assert!(matches!(Schema::compile(&wide, None).unwrap().to_json(&payload), Err(Error::TooLarge(..))));
+    }
+
+    /// A field with a length.
+    fn field(number: u32, value: &[u8]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        prost::encoding::bytes::encode(number, &value.to_vec(), &mut bytes);
+        bytes
+    }
+
+    const NESTED: &str = "import 'google/protobuf/struct.proto';
+        message M { optional uint32 n = 1; repeated M list = 2; optional M one = 3; oneof body { M a = 4; M b = 5; bool c = 6; }
+            map<uint32, M> map = 7; optional google.protobuf.ListValue free = 8; repeated bool flags = 9;
+            repeated group G = 10 { optional uint32 n = 1; } extensions 100 to 100; }
+        extend M { repeated M more = 100; }";
+
+    #[test]
+    fn a_message_that_comes_in_parts_is_merged_and_the_last_member_of_a_oneof_wins() {
+        let schema = Schema::compile(NESTED, Some("M")).unwrap();
+        let json = |parts: &[&[u8]]| {
+            let json = schema.to_json(&parts.concat()).unwrap();
+            json.replace(r#","map":{},"flags":[],"g":[]"#, "").replace(r#""list":[],"#, "").replace(r#","list":[]"#, "")
+        };
+        let (n, list, c) = (&b"\x08\x07"[..], &field(2, b"\x08\x01"), &b"\x30\x01"[..]);
+        assert_eq!(json(&[&field(3, n), &field(3, list)]), r#"{"one":{"n":7,"list":[{"n":1}]}}"#);
+        assert_eq!(json(&[c, &field(4, list), &field(5, list), &field(4, n)]), r#"{"a":{"n":7}}"#);
+        assert_eq!(json(&[&field(4, n), c]), r#"{"c":true}"#);
+        assert!(schema.to_json(b"\x53\x08\x07\x54").unwrap().contains(r#""g":[{"n":7}]"#));
+    }
+
+    #[test]
+    fn long_lists_of_messages_need_little_memory_and_all_else_has_a_limit() {
+        let schema = Schema::compile(NESTED, Some("M")).unwrap();
+        let many = |element: &[u8]| element.repeat((PAYLOAD_BYTES_MAX - 16) / element.len());
+        let samples = many(&field(2, &field(3, b"\x08\x07")));
+        let json = schema.to_json(&field(4, &field(3, &samples))).unwrap();
+        assert_eq!(json.matches(r#""n":7"#).count(), samples.len() / 6);
+        let too_large = Err(Error::TooLarge(shallow::MEMORY_BYTES_MAX, "bytes of memory for decoding"));
+        for (name, payload) in [
+            ("map", field(7, &field(2, &samples))),
+            ("well-known type", field(8, &many(&field(1, b"\x20\x01")))),
+            ("packed", field(9, &many(b"\x01"))),
+            ("group", many(b"\x53\x08\x07\x54")),
+            ("unknown group", many(b"\x7b\x08\x07\x7c")),
+            ("extension", many(&field(100, b"\x08\x07"))),
+        ] {
+            assert_eq!(schema.to_json(&payload).map(|json| json.len()), too_large, "{name}");
+        }
     }
 
     #[test]
