@@ -6,6 +6,7 @@
 
 use super::logouts::{self, Login};
 use crate::Answer;
+use crate::calls::walk::{self, Part};
 use crate::calls::{Call, Peers};
 use crate::local::Local;
 use crate::local::shards::DISCONNECTED_PER_TURN;
@@ -22,12 +23,13 @@ use bifro_broker::{ClientAction, ClientReport, Disconnection};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::delayed::{DelayedMessage, WaitingMessage};
+use bifro_core::ids::NodeId;
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, WORK_TIMEOUT};
 use bifro_mqtt::reason::Reason;
 use futures_util::{StreamExt, stream};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -37,11 +39,46 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 calls! { Reviews: Refresh = "refresh_users" }
 
+/// Each node reviews the ranges that it leads. A range that changes its leader meanwhile may be left out by both nodes.
+/// So the refresh is repeated until each range has kept its leader through one of the rounds.
 pub async fn refresh_users(peers: Arc<Peers>, _: Principal, refresh: Refresh) -> Answer<Changed> {
-    let (nodes, unanswered) = peers.call_all(refresh).await.split();
-    match nodes.filter(|has_database| *has_database).count() {
-        0 if unanswered.is_empty() => Err(Problem::conflict("no node has [auth.database]")),
-        count => Ok(Changed::of(count, unanswered)),
+    let (began, mut uncertain) = (Instant::now(), Uncertain(leaders(&peers).await));
+    loop {
+        let (nodes, unanswered) = peers.call_all(refresh.clone()).await.split();
+        let count = nodes.filter(|has_database| *has_database).count();
+        if count == 0 && unanswered.is_empty() {
+            return Err(Problem::conflict("no node has [auth.database]"));
+        }
+        if !unanswered.is_empty() || uncertain.end_round(&leaders(&peers).await) {
+            return Ok(Changed::of(count, unanswered));
+        }
+        if began.elapsed() >= WORK_TIMEOUT {
+            return Err(Problem::unavailable(
+                "ranges have moved during the refresh, so it may be incomplete: repeat it",
+            ));
+        }
+    }
+}
+
+type Leaders = BTreeMap<Part, Option<NodeId>>;
+
+async fn leaders(peers: &Peers) -> Leaders {
+    let parts = walk::read_layout_from(peers, 0).await.parts.into_iter();
+    let replicated = parts.filter(|(part, _)| matches!(part, Part::Range { node: None, .. }));
+    replicated.map(|(part, leader)| (part, leader.map(|leader| leader.id))).collect()
+}
+
+/// The ranges that may not be reviewed yet, with their leaders at the start of the round.
+struct Uncertain(Leaders);
+
+impl Uncertain {
+    /// Returns true if none is left.
+    fn end_round(&mut self, leaders: &Leaders) -> bool {
+        self.0.retain(|part, leader| {
+            let now = leaders.get(part).copied().flatten();
+            std::mem::replace(leader, now) != now || now.is_none()
+        });
+        self.0.is_empty()
     }
 }
 
@@ -269,4 +306,20 @@ async fn ask_database(auth: AuthPlane, clients: HashMap<String, Client>) -> Hash
         }
     }
     drifts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refresh_goes_on_until_each_range_has_kept_its_leader_through_one_round() {
+        let led_by = |nodes: [Option<u64>; 3]| -> Leaders {
+            (0..).zip(nodes).map(|(range, node)| (Part::Range { range, node: None }, node.map(NodeId))).collect()
+        };
+        let mut uncertain = Uncertain(led_by([Some(1), Some(1), None]));
+        assert!(!uncertain.end_round(&led_by([Some(2), Some(1), None])));
+        assert!(!uncertain.end_round(&led_by([Some(2), Some(3), Some(1)])));
+        assert!(uncertain.end_round(&led_by([Some(3), Some(2), Some(1)])));
+    }
 }
