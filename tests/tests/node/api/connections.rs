@@ -59,12 +59,13 @@ fn each_request_on_a_connection_needs_its_key() {
 #[test]
 fn idle_connections_keep_no_place_among_the_running_requests() {
     let (_broker, api) = node();
-    let mut streams = Vec::from_iter((0..200).map(|_| connect(&api)));
-    for _ in 0..2 {
-        for stream in &mut streams {
-            assert_eq!(call(stream, &api, "POST /publish", &message()), (200, false));
-        }
-    }
+    let publish = |mut stream| {
+        assert_eq!(call(&mut stream, &api, "POST /publish", &message()), (200, false));
+        stream
+    };
+    // More than can run at once.
+    let streams = Vec::from_iter((0..100).map(|_| publish(connect(&api))));
+    streams.into_iter().for_each(|stream| drop(publish(stream)));
 }
 
 #[test]
